@@ -8,64 +8,57 @@
 //! Deliberately does not own: sockets and TLS (the node's [`raft::env::Listen`] and [`raft::env::Dial`]), loops that
 //! only a leader runs (see [`ports`]), rules of the domain (the state machine's), and the contract (`proto`).
 //!
-//! Start reading at [`Server`], then `stack.rs`, which is the way of one request.
+//! # Path of a request
+//!
+//! [`Server`] builds the stages. A request passes them in this order:
+//!
+//! | Stage | File | Job |
+//! |---|---|---|
+//! | 1. Accept | `http/accept.rs` | accepts a connection within the connection limits |
+//! | 2. HTTP | `http/tcp.rs`, `http/h3.rs` | reads requests and calls `Pipeline::serve` in `pipeline/mod.rs` |
+//! | 3. Target | `pipeline/target.rs` | maps the path to an RPC or a system page |
+//! | 4. Authenticate | `pipeline/authenticate.rs` | identifies the caller, with `auth/` |
+//! | 5. Authorize | `pipeline/authorize.rs` | applies the caller's `limits/`, then checks the scope |
+//! | 6. Route | `pipeline/route.rs` | serves locally or forwards to the leader |
+//! | 7. Dispatch | `pipeline/dispatch.rs` | transcodes REST with `rest/`, then calls a service or opens a `watch/` |
+//! | 8. Service | `services/` | implements the RPC with `read/` or `mutate/` |
+//! | 9. Respond | `pipeline/mod.rs` | turns an [`Error`] into a response and writes the access log |
+//!
+//! # Layers
+//!
+//! A module imports only modules that come after it in this list: `server`, `http`, `pipeline`, `services`, `watch`,
+//! `rest`, `mutate`, `core`, `read`, `call`, `auth`, `wire`, `limits`, `telemetry`, `ports`, `config`, `error`.
+//! State that several stages need is in `core`. Any other state belongs to the stage that uses it.
 
 pub mod auth;
 pub mod config;
-pub mod cursor;
-mod effects;
 pub mod error;
-pub mod headers;
-pub mod join_token;
-pub mod metrics;
-pub mod openapi;
 pub mod ports;
-pub mod transport;
 
-mod access;
-mod activity;
-mod body;
-mod browser;
-mod caller;
-mod connection;
-mod context;
-mod control;
-mod convert;
+mod call;
 mod core;
-mod critical;
-mod deadlines;
-mod filter;
-mod forward;
-mod framing;
 #[cfg(test)]
 #[allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stdout, clippy::print_stderr)]
 mod fuzz;
-mod grpc;
-mod h3;
-mod history;
-mod listing;
-mod made;
-mod moves;
+mod http;
+mod limits;
 mod mutate;
-mod operation_hub;
-mod outgoing;
-mod preview;
-mod rates;
+mod pipeline;
+mod read;
 mod rest;
-mod route;
 mod server;
 mod services;
-mod session;
-mod shares;
-mod stack;
-mod system;
-mod trace;
+mod telemetry;
 mod watch;
-mod way;
+mod wire;
 
 pub use self::{
     auth::{AuthConfig, Authenticator, Binding, ClientCertificates, InvalidAuth, JwtConfig, Principal},
     config::{Config, Deadlines, Limits},
     error::Error,
+    read::cursor,
+    rest::openapi,
     server::{Parts, Server},
+    telemetry::metrics,
+    wire::{headers, join_token, transport},
 };

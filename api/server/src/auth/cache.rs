@@ -11,9 +11,9 @@ const TOKENS_MAX: usize = 4096;
 
 /// Verified tokens. Only tokens that verified get in, so a caller without a key cannot fill it.
 #[derive(Default)]
-pub(super) struct Verified(RwLock<HashMap<Box<[u8]>, Arc<Principal>>>);
+pub(super) struct TokenCache(RwLock<HashMap<Box<[u8]>, Arc<Principal>>>);
 
-impl Verified {
+impl TokenCache {
     pub(super) fn get(&self, token: &[u8]) -> Option<Arc<Principal>> {
         self.0.read().get(token).cloned()
     }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use statemachine::PeerId;
 
 use super::{Principal, Proof};
-use crate::critical;
+use crate::wire::critical;
 
 /// The header.
 pub(crate) const HEADER: &str = "mesh-forwarded";
@@ -89,7 +89,7 @@ impl Forwarded {
                 expires_s: form.expires_s,
                 session: form.session.map(std::borrow::Cow::into_owned),
             }),
-            transport: crate::transport::label(&form.transport)?,
+            transport: crate::wire::transport::label(&form.transport)?,
             address: form.address,
         })
     }

@@ -2,9 +2,10 @@
 //!
 //! A bearer token names a person or a program; a client certificate names one through the bindings of the node's
 //! configuration. What is found here is all that the rest of the server knows of a caller. Authorisation is one
-//! comparison of scopes and happens in [`crate::stack`].
+//! comparison of scopes and happens in `pipeline/authorize.rs`.
 
 mod binding;
+pub(crate) mod browser;
 mod cache;
 pub(crate) mod carried;
 mod config;
@@ -13,6 +14,7 @@ mod grant;
 mod identity;
 mod jwks;
 mod jwt;
+pub(crate) mod session;
 
 use std::{
     net::SocketAddr,
@@ -97,6 +99,20 @@ impl Principal {
         }
     }
 
+    /// Refuses a caller that does not hold `scope`.
+    pub(crate) fn require(&self, scope: Scope) -> Result<(), Error> {
+        if self.holds(scope) {
+            return Ok(());
+        }
+        let held = match (self.scope, &self.peer) {
+            (Some(held), None) => format!("`{}` holds {held}", self.subject),
+            (Some(held), Some(_)) => format!("`{}` holds {held} and mesh.peer", self.subject),
+            (None, Some(_)) => format!("`{}` holds mesh.peer", self.subject),
+            (None, None) => format!("`{}` holds none", self.subject),
+        };
+        Err(Error::scope_missing(scope, &held))
+    }
+
     /// Every scope held, lower ones included.
     #[must_use]
     pub fn scopes(&self) -> Vec<&'static str> {
@@ -122,7 +138,7 @@ struct Rules {
     bindings: binding::Bindings,
     loopback: Option<Arc<Principal>>,
     token_bytes_max: usize,
-    verified: cache::Verified,
+    verified: cache::TokenCache,
 }
 
 impl Authenticator {
@@ -214,7 +230,7 @@ impl Rules {
                 })
             }),
             token_bytes_max: config.token_bytes_max,
-            verified: cache::Verified::default(),
+            verified: cache::TokenCache::default(),
         })
     }
 

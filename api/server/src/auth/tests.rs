@@ -540,7 +540,7 @@ fn forwarded() -> Forwarded {
             expires_s: Some(7),
             session: Some("s1".into()),
         }),
-        transport: crate::transport::H1,
+        transport: crate::wire::transport::H1,
         address: "[::1]:80".parse().unwrap(),
     }
 }

@@ -6,7 +6,7 @@ use statemachine::{Conditions, Revision, audit::request_hash};
 
 use crate::{
     Error,
-    headers::{self, IDEMPOTENCY_KEY, REASON, TICKET},
+    wire::headers::{self, IDEMPOTENCY_KEY, REASON, TICKET},
 };
 
 /// What every mutation of the mesh can say beside what it changes.
@@ -173,7 +173,7 @@ impl Options {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::headers::DRY_RUN;
+    use crate::wire::headers::DRY_RUN;
 
     #[test]
     fn options_come_from_body_and_headers() {

@@ -13,18 +13,23 @@ use proto::{
 use tonic::{Status, body::Body};
 
 use super::wire_json;
-use crate::{Error, body::full, framing, headers, made::Made, preview};
+use crate::{
+    Error,
+    mutate::preview,
+    wire::{
+        body::full,
+        encoded::EncodedResponse,
+        framing,
+        headers::{self, SkipNotModified},
+    },
+};
 
-/// Says of an answer that it may differ although its ETag has not changed, so that it is sent in any case.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Renewed;
-
-/// What of a request its answer depends on.
-pub(crate) struct Asked {
+/// The parts of a request that affect its REST response.
+pub(crate) struct ResponseOptions {
     if_none_match: HeaderMap,
 }
 
-impl Asked {
+impl ResponseOptions {
     pub(crate) fn of(head: &Head) -> Self {
         let mut if_none_match = HeaderMap::new();
         for value in head.headers.get_all(header::IF_NONE_MATCH) {
@@ -38,7 +43,11 @@ impl Asked {
 ///
 /// # Errors
 /// The refusal that the RPC answered with.
-pub(crate) async fn answer(method: &Method, response: Response<Body>, asked: &Asked) -> Result<Response<Body>, Error> {
+pub(crate) async fn answer(
+    method: &Method,
+    response: Response<Body>,
+    asked: &ResponseOptions,
+) -> Result<Response<Body>, Error> {
     let (head, body) = response.into_parts();
     check(&head.headers)?;
     let collected = body.collect().await.map_err(|status| Error::from_status(&status))?;
@@ -49,7 +58,7 @@ pub(crate) async fn answer(method: &Method, response: Response<Body>, asked: &As
         framing::unframe(collected.to_bytes()).ok_or_else(|| Error::internal("an answer without its message"))?;
     let etag = etag(method, &head.headers, &message)?;
     let unchanged = method.http.verb == HttpVerb::Get
-        && head.extensions.get::<Renewed>().is_none()
+        && head.extensions.get::<SkipNotModified>().is_none()
         && etag
             .as_ref()
             .is_some_and(|etag| headers::none_match(&asked.if_none_match, etag));
@@ -60,13 +69,13 @@ pub(crate) async fn answer(method: &Method, response: Response<Body>, asked: &As
     } else {
         let write = || {
             let mut text = document(method, &message)?;
-            if let Some(preview::Whole(preview)) = head.extensions.get() {
+            if let Some(preview::FullPreview(preview)) = head.extensions.get() {
                 add_preview(&mut text, preview)?;
             }
             Ok(text)
         };
-        let text = match head.extensions.get::<Arc<Made>>() {
-            Some(made) => made.text(write)?,
+        let text = match head.extensions.get::<Arc<EncodedResponse>>() {
+            Some(encoded) => encoded.text(write)?,
             None => write()?.into(),
         };
         let mut response = Response::new(full(text));

@@ -16,7 +16,10 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Status, body::Body};
 
 use super::answer::{check, is_ours};
-use crate::{Error, body::Bounded, framing};
+use crate::{
+    Error,
+    wire::{body::DeadlineBody, framing},
+};
 
 /// The HTTP response that a stream of pieces is. It is over at `ends`, or when the server stops.
 ///
@@ -31,7 +34,7 @@ pub(crate) fn download(
     let (head, body) = response.into_parts();
     check(&head.headers)?;
     let pieces = Pieces {
-        body: Box::pin(Bounded::new(body, ends, stop)),
+        body: Box::pin(DeadlineBody::new(body, ends, stop)),
         arrived: BytesMut::new(),
         of: method.output.clone(),
     };
@@ -57,7 +60,7 @@ pub(crate) fn download(
 
 /// The pieces in a gRPC answer.
 struct Pieces {
-    body: Pin<Box<Bounded<Body>>>,
+    body: Pin<Box<DeadlineBody<Body>>>,
     /// Bytes that are no whole message yet.
     arrived: BytesMut,
     of: MessageDescriptor,

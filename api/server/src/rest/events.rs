@@ -26,7 +26,7 @@ pub(crate) fn event(of: &MessageDescriptor, message: Bytes) -> Bytes {
 
 /// As much of a message as it takes to name the event: all watches have their token in field 10.
 #[derive(Clone, PartialEq, prost::Message)]
-struct Named {
+struct EventHead {
     #[prost(string, tag = "10")]
     token: String,
 }
@@ -36,7 +36,7 @@ fn write(of: &MessageDescriptor, wire: Bytes) -> Result<Bytes, String> {
     let mut out = Vec::with_capacity(3 * wire.len() + 256);
     let head = of.get_field_by_name("token").filter(|token| token.number() == 10);
     if head.is_some()
-        && let Ok(Named { token }) = Named::decode(wire.clone())
+        && let Ok(EventHead { token }) = EventHead::decode(wire.clone())
         && let Some(member) = member(of, &wire)
     {
         head_of(&member, &token, &mut out);

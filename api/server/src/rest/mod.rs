@@ -4,11 +4,13 @@
 mod answer;
 mod download;
 mod events;
+pub mod openapi;
 mod request;
+pub(crate) mod router;
 mod wire_json;
 
 pub(crate) use self::{
-    answer::{Asked, Renewed, answer},
+    answer::{ResponseOptions, answer},
     download::download,
     events::{EVENT_STREAM, RETRY, check_accepts_events, error as error_event, event},
     request::{check_content_type, grpc_request, id_in, is_repeatable, kind_of, other_verb, request_message},

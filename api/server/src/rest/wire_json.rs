@@ -44,12 +44,12 @@ struct Field {
     /// Quoted, with the colon.
     name: Vec<u8>,
     kind: Kind,
-    many: Many,
+    many: Cardinality,
     oneof: Option<usize>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Many {
+enum Cardinality {
     /// Left out where it is absent.
     Optional,
     /// Written with its default where it is absent.
@@ -76,7 +76,7 @@ enum Kind {
 
 /// A value as it stands in the bytes.
 #[derive(Clone, Copy)]
-enum Raw<'w> {
+enum RawValue<'w> {
     Number(u64),
     Bytes(&'w [u8]),
 }
@@ -120,11 +120,11 @@ impl Shape {
                 (prost_reflect::Kind::Message(entry), true) => {
                     let texts = entry.map_entry_key_field().kind() == prost_reflect::Kind::String;
                     let value = Kind::of(entry.map_entry_value_field().kind(), by_name);
-                    (if texts { value } else { Kind::Rare }, Many::Map)
+                    (if texts { value } else { Kind::Rare }, Cardinality::Map)
                 }
-                (kind, _) if field.is_list() => (Kind::of(kind, by_name), Many::List),
-                (kind, _) if field.supports_presence() => (Kind::of(kind, by_name), Many::Optional),
-                (kind, _) => (Kind::of(kind, by_name), Many::One),
+                (kind, _) if field.is_list() => (Kind::of(kind, by_name), Cardinality::List),
+                (kind, _) if field.supports_presence() => (Kind::of(kind, by_name), Cardinality::Optional),
+                (kind, _) => (Kind::of(kind, by_name), Cardinality::One),
             };
             let oneof = field.containing_oneof();
             Field {
@@ -172,7 +172,7 @@ impl Kind {
 
 struct Writer<'w, 'o> {
     /// The fields of the message that is written, behind those of the messages that it is in.
-    found: Vec<(u32, Raw<'w>)>,
+    found: Vec<(u32, RawValue<'w>)>,
     out: &'o mut Vec<u8>,
 }
 
@@ -202,12 +202,12 @@ impl<'w> Writer<'w, '_> {
         while !wire.is_empty() {
             let (number, form) = decode_key(&mut wire).ok()?;
             let raw = match form {
-                WireType::Varint => Raw::Number(decode_varint(&mut wire).ok()?),
+                WireType::Varint => RawValue::Number(decode_varint(&mut wire).ok()?),
                 WireType::LengthDelimited => {
                     let length = usize::try_from(decode_varint(&mut wire).ok()?).ok()?;
                     let (bytes, rest) = wire.split_at_checked(length)?;
                     wire = rest;
-                    Raw::Bytes(bytes)
+                    RawValue::Bytes(bytes)
                 }
                 WireType::SixtyFourBit | WireType::ThirtyTwoBit | WireType::StartGroup | WireType::EndGroup => {
                     return None;
@@ -230,7 +230,7 @@ impl<'w> Writer<'w, '_> {
             }
             let value = self.found.get(begin..at)?.first().map(|(_, raw)| *raw);
             // To be merged, which the long way does.
-            if at - begin > 1 && matches!(field.many, Many::One | Many::Optional) {
+            if at - begin > 1 && matches!(field.many, Cardinality::One | Cardinality::Optional) {
                 return None;
             }
             if let (Some(oneof), Some(_)) = (field.oneof, value) {
@@ -240,20 +240,20 @@ impl<'w> Writer<'w, '_> {
                 }
                 oneofs |= bit;
             }
-            let unset = matches!(&field.kind, Kind::Word(_)) && matches!(value, None | Some(Raw::Number(0)));
+            let unset = matches!(&field.kind, Kind::Word(_)) && matches!(value, None | Some(RawValue::Number(0)));
             match field.many {
-                Many::Optional if value.is_none() || unset => continue,
-                Many::One if unset => continue,
-                Many::Optional | Many::One | Many::List | Many::Map => {}
+                Cardinality::Optional if value.is_none() || unset => continue,
+                Cardinality::One if unset => continue,
+                Cardinality::Optional | Cardinality::One | Cardinality::List | Cardinality::Map => {}
             }
             if !std::mem::take(&mut first) {
                 self.out.push(b',');
             }
             self.out.extend_from_slice(&field.name);
             match field.many {
-                Many::Optional | Many::One => self.value(&field.kind, value)?,
-                Many::List => self.list(&field.kind, begin..at)?,
-                Many::Map => self.map(&field.kind, begin..at)?,
+                Cardinality::Optional | Cardinality::One => self.value(&field.kind, value)?,
+                Cardinality::List => self.list(&field.kind, begin..at)?,
+                Cardinality::Map => self.map(&field.kind, begin..at)?,
             }
         }
         self.out.push(b'}');
@@ -276,16 +276,16 @@ impl<'w> Writer<'w, '_> {
     }
 
     fn map(&mut self, kind: &Kind, found: Range<usize>) -> Option<()> {
-        let mut entries: Vec<(&'w str, Option<Raw<'w>>)> = Vec::with_capacity(found.len());
+        let mut entries: Vec<(&'w str, Option<RawValue<'w>>)> = Vec::with_capacity(found.len());
         for at in found {
             let (_, raw) = *self.found.get(at)?;
-            let Raw::Bytes(entry) = raw else { return None };
+            let RawValue::Bytes(entry) = raw else { return None };
             let inner = self.found.len();
             self.read(entry)?;
             let (mut key, mut value) = ("", None);
             for (number, raw) in self.found.drain(inner..) {
                 match (number, raw) {
-                    (1, Raw::Bytes(bytes)) => key = std::str::from_utf8(bytes).ok()?,
+                    (1, RawValue::Bytes(bytes)) => key = std::str::from_utf8(bytes).ok()?,
                     (2, raw) => value = Some(raw),
                     _ => return None,
                 }
@@ -314,16 +314,16 @@ impl<'w> Writer<'w, '_> {
     }
 
     /// A value, or the default of its kind.
-    fn value(&mut self, kind: &Kind, raw: Option<Raw<'w>>) -> Option<()> {
+    fn value(&mut self, kind: &Kind, raw: Option<RawValue<'w>>) -> Option<()> {
         let number = match raw {
             None => Some(0),
-            Some(Raw::Number(number)) => Some(number),
-            Some(Raw::Bytes(_)) => None,
+            Some(RawValue::Number(number)) => Some(number),
+            Some(RawValue::Bytes(_)) => None,
         };
         let bytes = match raw {
             None => Some(&[][..]),
-            Some(Raw::Bytes(bytes)) => Some(bytes),
-            Some(Raw::Number(_)) => None,
+            Some(RawValue::Bytes(bytes)) => Some(bytes),
+            Some(RawValue::Number(_)) => None,
         };
         match kind {
             Kind::Bool => self.json(&(number? != 0)),

@@ -9,8 +9,8 @@ use statemachine::{
 };
 use tonic::Response;
 
-use super::{Api, Received, changes::Change, presence::held_back};
-use crate::{Error, convert};
+use super::{Api, ServiceRequest, changes::Change, presence::held_back};
+use crate::{Error, wire::convert};
 
 impl Api {
     pub(super) fn list_alarms_of(&self, view: &View) -> Response<v1::ListAlarmsResponse> {
@@ -61,7 +61,7 @@ impl Api {
 
     pub(super) async fn disarm(
         &self,
-        received: Received<v1::DisarmAlarmRequest>,
+        received: ServiceRequest<v1::DisarmAlarmRequest>,
     ) -> Result<Response<v1::ListAlarmsResponse>, Error> {
         let (call, message) = (&received.call, &received.message);
         let node = NodeId(message.node);

@@ -7,8 +7,13 @@ use proto::{
 use statemachine::{ApprovalId, ApproveStaged, RejectStaged, record::Scope};
 use tonic::{Request, Response, Status};
 
-use super::{Api, Received};
-use crate::{Error, context::Call, convert, cursor::Filter, effects, filter::Approvals, listing::Page};
+use super::{Api, ServiceRequest, effects};
+use crate::{
+    Error,
+    call::Call,
+    read::{cursor::Filter, filter::Approvals, paging::Page},
+    wire::convert,
+};
 
 fn approval_id(text: &str) -> Result<ApprovalId, Error> {
     ApprovalId::new(text).map_err(|error| Error::invalid("id", error.to_string()))
@@ -34,7 +39,7 @@ impl ApprovalService for Api {
     }
 
     async fn get_approval(&self, request: Request<v1::GetApprovalRequest>) -> Result<Response<v1::Approval>, Status> {
-        self.answer(request, async |received: Received<v1::GetApprovalRequest>| {
+        self.answer(request, async |received: ServiceRequest<v1::GetApprovalRequest>| {
             let id = approval_id(&received.message.id)?;
             let view = self.view(&received).await?;
             let mesh = &view.state().mesh;
@@ -84,7 +89,7 @@ impl ApprovalService for Api {
 impl Api {
     async fn list_approvals_page(
         &self,
-        received: Received<v1::ListApprovalsRequest>,
+        received: ServiceRequest<v1::ListApprovalsRequest>,
     ) -> Result<Response<v1::ListApprovalsResponse>, Error> {
         let v1::ListApprovalsRequest {
             limit,
@@ -97,14 +102,14 @@ impl Api {
         let wanted = Approvals::new(*status, target, requester, action)?;
         let filter = Filter::new("ListApprovals", &[&status.to_string(), target, requester, action]);
         let view = self.view(&received).await?;
-        let page = Page::begin(&self.core, view, *limit, cursor, filter)?;
+        let page = Page::begin(&self.core.pager, view, *limit, cursor, filter)?;
         let before = page.after.as_deref().map(approval_id).transpose()?;
-        let mesh = page.mesh(&self.core, &received.call).await?;
+        let mesh = page.mesh(&self.core.pager, &received.call).await?;
         let matching = mesh
             .approvals_before(before.as_ref())
             .filter(|approval| wanted.selects(approval));
         let records = matching.map(|approval| convert::approval(approval));
-        let (items, next_cursor) = page.fill(&self.core, Some(&mesh), records, |last| last.id.clone());
+        let (items, next_cursor) = page.fill(&self.core.pager, Some(&mesh), records, |last| last.id.clone());
         let answer = v1::ListApprovalsResponse {
             items,
             next_cursor,

@@ -8,13 +8,16 @@ use raft::View;
 use statemachine::Revision;
 use tonic::{Request, Response, Status};
 
-use super::{Api, Received};
+use super::{Api, ServiceRequest};
 use crate::{
-    Error, convert,
-    cursor::Filter,
-    filter::Trail,
-    history::{self, Chained, Wanted},
-    listing::{PAGE_BYTES_MAX, Page},
+    Error,
+    read::{
+        cursor::Filter,
+        filter::Trail,
+        history::{self, ChainedUnits, ReadCancellation},
+        paging::{PAGE_BYTES_MAX, Page},
+    },
+    wire::convert,
 };
 
 /// How many revisions are taken from the store at once.
@@ -57,7 +60,7 @@ struct Scan {
 }
 
 /// A page of the trail.
-struct Scanned {
+struct ScanResult {
     items: Vec<v1::AuditRecord>,
     /// The last revision that was looked at, where there is more.
     more_after: Option<Revision>,
@@ -66,13 +69,13 @@ struct Scanned {
 impl Api {
     async fn list_audit_page(
         &self,
-        received: Received<v1::ListAuditRecordsRequest>,
+        received: ServiceRequest<v1::ListAuditRecordsRequest>,
     ) -> Result<Response<v1::ListAuditRecordsResponse>, Error> {
         let call = Arc::clone(&received.call);
         let view = self.view(&received).await?;
         let request = received.message;
         let filter = filter_of(&request)?;
-        let page = Page::begin(&self.core, view, request.limit, &request.cursor, filter)?;
+        let page = Page::begin(&self.core.pager, view, request.limit, &request.cursor, filter)?;
         let mesh = &page.view.state().mesh;
         let (epoch, version_vector) = (mesh.epoch(), convert::version_vector(mesh));
         let floor = page.view.oldest().max(Revision(1));
@@ -111,11 +114,11 @@ impl Api {
             last,
             limit: page.limit,
         };
-        let read = move |wanted: &Wanted| scan.run(wanted);
+        let read = move |cancellation: &ReadCancellation| scan.run(cancellation);
         let read = self.core.history.read(&call.request_id, call.deadline, read);
-        let Scanned { items, more_after } = read.await?;
+        let ScanResult { items, more_after } = read.await?;
         let next_cursor = more_after
-            .map(|last| page.next(&self.core, None, last.to_string()))
+            .map(|last| page.next(&self.core.pager, None, last.to_string()))
             .unwrap_or_default();
         let revision = page.revision();
         let answer = v1::ListAuditRecordsResponse {
@@ -130,12 +133,12 @@ impl Api {
 
     async fn list_checkpoints_page(
         &self,
-        received: Received<v1::ListAuditCheckpointsRequest>,
+        received: ServiceRequest<v1::ListAuditCheckpointsRequest>,
     ) -> Result<Response<v1::ListAuditCheckpointsResponse>, Error> {
         let v1::ListAuditCheckpointsRequest { limit, cursor } = &received.message;
         let view = self.view(&received).await?;
         let page = Page::begin(
-            &self.core,
+            &self.core.pager,
             view,
             *limit,
             cursor,
@@ -147,10 +150,10 @@ impl Api {
                 .parse()
                 .map_err(|_| Error::invalid("cursor", "not a checkpoint"))?,
         };
-        let mesh = page.mesh(&self.core, &received.call).await?;
+        let mesh = page.mesh(&self.core.pager, &received.call).await?;
         let left = mesh.checkpoints_after(after);
         let records = left.map(|checkpoint| convert::checkpoint(&mesh, checkpoint));
-        let (items, next_cursor) = page.fill(&self.core, Some(&mesh), records, |last| last.revision.to_string());
+        let (items, next_cursor) = page.fill(&self.core.pager, Some(&mesh), records, |last| last.revision.to_string());
         let answer = v1::ListAuditCheckpointsResponse {
             items,
             next_cursor,
@@ -164,12 +167,12 @@ impl Api {
 
 impl Scan {
     /// Reads until the page is full, the range is through, or enough was looked at.
-    fn run(self, wanted: &Wanted) -> Result<Scanned, Error> {
+    fn run(self, cancellation: &ReadCancellation) -> Result<ScanResult, Error> {
         let mut items = Vec::new();
         let (mut first, mut last) = self.range()?;
         let (mut looked_at, mut bytes) = (0, 0);
         while first <= last {
-            if wanted.is_over() || looked_at >= LOOKED_AT_MAX {
+            if cancellation.is_over() || looked_at >= LOOKED_AT_MAX {
                 break;
             }
             let units = self.chunk(first, last)?;
@@ -178,7 +181,7 @@ impl Scan {
             }
             for (recorded, previous) in units {
                 if items.len() == self.limit || bytes >= PAGE_BYTES_MAX {
-                    return Ok(Scanned {
+                    return Ok(ScanResult {
                         items,
                         more_after: Some(self.seen(first, last)),
                     });
@@ -197,7 +200,7 @@ impl Scan {
             }
         }
         let more_after = (first <= last).then(|| self.seen(first, last));
-        Ok(Scanned { items, more_after })
+        Ok(ScanResult { items, more_after })
     }
 
     /// What is left of the range once it is held against the times: mesh time never steps back, so times are revisions.
@@ -229,7 +232,7 @@ impl Scan {
     }
 
     /// The next revisions in the order asked for, each with the chain's hash before it.
-    fn chunk(&self, first: Revision, last: Revision) -> Result<Chained, Error> {
+    fn chunk(&self, first: Revision, last: Revision) -> Result<ChainedUnits, Error> {
         let (from, to) = match self.request.descending {
             true => (Revision(last.0.saturating_sub(CHUNK - 1)).max(first), last),
             false => (first, Revision(first.0.saturating_add(CHUNK - 1)).min(last)),

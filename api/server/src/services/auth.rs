@@ -10,18 +10,20 @@ use proto::{
 use statemachine::{BeginSession, Command, Conditions, EndSessions, Hash, Origin, Outcome, Rejection, Revision};
 use tonic::{Request, Response, Status, metadata::MetadataMap};
 
-use super::{Api, Received};
+use super::{Api, ServiceRequest};
 use crate::{
     Error,
-    auth::{Principal, Proof},
-    convert, headers,
-    session::{self, Secret},
+    auth::{
+        Principal, Proof,
+        session::{self, Secret},
+    },
+    wire::{convert, headers},
 };
 
 #[tonic::async_trait]
 impl AuthService for Api {
     async fn can_i(&self, request: Request<v1::CanIRequest>) -> Result<Response<v1::CanIResponse>, Status> {
-        self.answer(request, async |received: Received<v1::CanIRequest>| {
+        self.answer(request, async |received: ServiceRequest<v1::CanIRequest>| {
             let what = received.message.what.as_str();
             let needed = Scope::parse(what).or_else(|| methods::by_action(what).map(|method| method.scope));
             let needed = needed.ok_or_else(|| {
@@ -45,7 +47,7 @@ impl AuthService for Api {
         &self,
         request: Request<v1::ListActionsRequest>,
     ) -> Result<Response<v1::ListActionsResponse>, Status> {
-        self.answer(request, async |received: Received<v1::ListActionsRequest>| {
+        self.answer(request, async |received: ServiceRequest<v1::ListActionsRequest>| {
             let principal = &received.call.principal;
             let action = |method: &methods::Method| v1::list_actions_response::Action {
                 action: method.action.clone(),
@@ -70,7 +72,7 @@ impl AuthService for Api {
     }
 
     async fn get_session(&self, request: Request<v1::GetSessionRequest>) -> Result<Response<v1::Session>, Status> {
-        self.answer(request, async |received: Received<v1::GetSessionRequest>| {
+        self.answer(request, async |received: ServiceRequest<v1::GetSessionRequest>| {
             let secret = Secret::of(&received.headers)?.ok_or_else(no_session)?;
             let principal = &received.call.principal;
             if principal.session.as_deref() != Some(secret.id().to_string().as_str()) {
@@ -87,7 +89,7 @@ impl AuthService for Api {
         &self,
         request: Request<v1::EndSessionRequest>,
     ) -> Result<Response<v1::EndSessionsResponse>, Status> {
-        self.answer(request, async |received: Received<v1::EndSessionRequest>| {
+        self.answer(request, async |received: ServiceRequest<v1::EndSessionRequest>| {
             let principal = &received.call.principal;
             let id = principal
                 .session
@@ -117,7 +119,7 @@ impl AuthService for Api {
 impl Api {
     async fn session_begins(
         &self,
-        received: Received<v1::BeginSessionRequest>,
+        received: ServiceRequest<v1::BeginSessionRequest>,
     ) -> Result<Response<v1::Session>, Error> {
         let principal = &received.call.principal;
         if principal.proof != Proof::Jwt {
@@ -129,10 +131,10 @@ impl Api {
         let most = Duration::from_secs(self.core.config.session_max_s);
         let lifetime = match received.message.lifetime {
             None => most,
-            Some(asked) if asked.seconds < 1 || asked.nanos < 0 => {
-                return Err(Error::invalid("lifetime", "a second at least"));
-            }
-            Some(asked) => Duration::try_from(asked).map_or(most, |asked| asked.min(most)),
+            Some(asked) => convert::checked_duration(asked)
+                .filter(|_| asked.seconds >= 1)
+                .ok_or_else(|| Error::invalid("lifetime", "a second at least"))?
+                .min(most),
         };
         let now_ms = self.core.clock.wall_ms();
         let lifetime_ms = u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX);
@@ -155,7 +157,7 @@ impl Api {
 
     async fn sessions_are_revoked(
         &self,
-        received: Received<v1::RevokeSessionsRequest>,
+        received: ServiceRequest<v1::RevokeSessionsRequest>,
     ) -> Result<Response<v1::EndSessionsResponse>, Error> {
         let v1::RevokeSessionsRequest {
             principal,
@@ -182,7 +184,7 @@ impl Api {
     /// Ends sessions, and says how many.
     async fn propose_session<T>(
         &self,
-        received: &Received<T>,
+        received: &ServiceRequest<T>,
         end: EndSessions,
         reason: &str,
         ticket: &str,
@@ -197,7 +199,7 @@ impl Api {
     /// Commits a command about sessions by way of whichever node was asked: browsers follow no redirects to others.
     async fn session_revision<T>(
         &self,
-        received: &Received<T>,
+        received: &ServiceRequest<T>,
         command: Command,
         reason: &str,
         ticket: &str,

@@ -13,10 +13,11 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
-use super::{Api, Received};
+use super::{Api, ServiceRequest};
 use crate::{
-    Error, headers,
-    metrics::{BackupLabels, Metrics},
+    Error,
+    telemetry::metrics::{BackupLabels, Metrics},
+    wire::headers,
 };
 
 /// How long the audit trail is tried to be told of a backup that is taken without a quorum if need be.
@@ -37,7 +38,7 @@ impl BackupService for Api {
 }
 
 /// A backup on its way to a caller.
-struct Sending {
+struct BackupTransfer {
     backup: raft::Backup,
     request_id: String,
     actor: String,
@@ -49,7 +50,7 @@ struct Sending {
 }
 
 impl Api {
-    async fn begin_backup(&self, received: Received<v1::SaveBackupRequest>) -> Result<Response<Chunks>, Error> {
+    async fn begin_backup(&self, received: ServiceRequest<v1::SaveBackupRequest>) -> Result<Response<Chunks>, Error> {
         headers::no_dry_run(&received.headers)?;
         let limit = self.core.config.limits.backups_max;
         let permit = self.core.backups.clone().try_acquire_owned().map_err(|_| {
@@ -66,7 +67,7 @@ impl Api {
             .await
             .map_err(|_| Error::new(Code::DeadlineExceeded, "the backup could not be begun in time"))??;
         let revision = backup.header().position.revision;
-        let sending = Sending {
+        let sending = BackupTransfer {
             backup,
             request_id: call.request_id.clone(),
             actor: call.principal.subject.clone(),
@@ -90,7 +91,7 @@ impl Api {
     /// that was acknowledged before the backup was asked for.
     ///
     /// Without a quorum a backup is all that is left to be taken; then the node's log alone says so.
-    async fn note_backup(&self, received: &Received<v1::SaveBackupRequest>) -> Result<(), Error> {
+    async fn note_backup(&self, received: &ServiceRequest<v1::SaveBackupRequest>) -> Result<(), Error> {
         let (call, handle) = (&received.call, &self.core.handle);
         let v1::SaveBackupRequest { reason, ticket } = received.message.clone();
         let request = statemachine::Request {
@@ -137,7 +138,7 @@ impl Api {
     }
 }
 
-impl Sending {
+impl BackupTransfer {
     async fn next(&mut self) -> Result<Option<Vec<u8>>, Error> {
         let piece = tokio::time::timeout(PIECE_WITHIN, self.backup.next()).await;
         let piece = piece
@@ -155,7 +156,7 @@ impl Sending {
     }
 }
 
-impl Drop for Sending {
+impl Drop for BackupTransfer {
     fn drop(&mut self) {
         self.metrics
             .backups

@@ -12,11 +12,11 @@ use statemachine::{
 use tokio::time::Instant;
 use tonic::Response;
 
-use super::{Api, Received};
+use super::{Api, ServiceRequest};
 use crate::{
     Error,
     error::REPLAYED,
-    headers::{self, APPROVAL_NEEDED, DRY_RUN, IDEMPOTENCY_KEY, REASON, TICKET},
+    wire::headers::{self, APPROVAL_NEEDED, DRY_RUN, IDEMPOTENCY_KEY, REASON, TICKET},
 };
 
 /// How long the trail is tried to be told of what is done to one node alone.
@@ -37,9 +37,9 @@ pub(super) struct Change {
     idempotency: Option<Idempotency>,
 }
 
-/// What is to become of a change whose rules have been looked at.
+/// The action to take on a change that has passed its checks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Way {
+pub(super) enum ChangeMode {
     /// It is only looked at; with who would have to agree.
     DryRun(Approvers),
     /// It is made.
@@ -51,7 +51,7 @@ pub(super) enum Way {
 impl Change {
     /// What a request says of a change beside what it changes.
     pub(super) fn of<T: prost::Message>(
-        received: &Received<T>,
+        received: &ServiceRequest<T>,
         action: NodeAction,
         subject: String,
         (reason, ticket): (&str, &str),
@@ -109,7 +109,7 @@ impl Change {
     }
 }
 
-impl Way {
+impl ChangeMode {
     /// Whether anything is done.
     pub(super) fn makes(self) -> bool {
         match self {
@@ -142,13 +142,13 @@ impl Api {
     /// What is to become of a change, given what the rules say of it. Where it is to be made, the audit trail has it now.
     pub(super) async fn decide<T>(
         &self,
-        received: &Received<T>,
+        received: &ServiceRequest<T>,
         change: &Change,
         rules: Result<(), Error>,
-    ) -> Result<Way, Error> {
+    ) -> Result<ChangeMode, Error> {
         if change.dry_run {
             let view = self.core.handle.view();
-            return rules.map(|()| Way::DryRun(protection::approvers(&view.state().mesh, change.action.word())));
+            return rules.map(|()| ChangeMode::DryRun(protection::approvers(&view.state().mesh, change.action.word())));
         }
         if let Err(error) = rules
             && !self.asked_before(received, change)?
@@ -156,7 +156,7 @@ impl Api {
             return Err(self.refused(received, change, error));
         }
         if self.core.handle.view().state().mesh.feature_level() < LEVEL {
-            return Ok(Way::New);
+            return Ok(ChangeMode::New);
         }
         let request = self.noted(received, change)?;
         let committed = self.core.handle.propose(request, received.call.deadline).await?;
@@ -167,7 +167,7 @@ impl Api {
     }
 
     /// Whether the same change was asked for under the same key.
-    fn asked_before<T>(&self, received: &Received<T>, change: &Change) -> Result<bool, Error> {
+    fn asked_before<T>(&self, received: &ServiceRequest<T>, change: &Change) -> Result<bool, Error> {
         let view = self.core.handle.view();
         let mesh = &view.state().mesh;
         if change.idempotency.is_none() || mesh.feature_level() < LEVEL {
@@ -193,19 +193,20 @@ impl Api {
     }
 
     /// A change that was noted could not be made, or was refused before it was: the trail is told of it.
-    pub(super) fn refused<T>(&self, received: &Received<T>, change: &Change, error: Error) -> Error {
+    pub(super) fn refused<T>(&self, received: &ServiceRequest<T>, change: &Change, error: Error) -> Error {
         match error.code() {
             Code::Rule | Code::NotFound => {}
             _ => return error,
         }
         let (call, action) = (&received.call, change.action.word());
-        self.core.note_refusal(call, action, change.subject.clone(), &error);
+        self.core
+            .note_refusal(call.audit_source(), action, change.subject.clone(), &error);
         error
     }
 
     /// Tells the trail of what was done to this node alone, as well as that can be done soon: the node is looked into
     /// where things are not as they should be.
-    pub(super) async fn tell<T>(&self, received: &Received<T>, change: &Change) -> Result<(), Error> {
+    pub(super) async fn tell<T>(&self, received: &ServiceRequest<T>, change: &Change) -> Result<(), Error> {
         let handle = &self.core.handle;
         if handle.view().state().mesh.feature_level() < LEVEL || !handle.status().quorum.ok {
             return Ok(());
@@ -218,7 +219,7 @@ impl Api {
         Ok(())
     }
 
-    fn noted<T>(&self, received: &Received<T>, change: &Change) -> Result<Request, Error> {
+    fn noted<T>(&self, received: &ServiceRequest<T>, change: &Change) -> Result<Request, Error> {
         let call = &received.call;
         let (action, subject) = (change.action, change.subject.clone());
         let level = self.core.handle.view().state().mesh.feature_level();
@@ -247,11 +248,11 @@ impl Api {
 }
 
 /// What the trail's answer means for the change.
-fn way(answer: &Answer) -> Result<Way, Error> {
+fn way(answer: &Answer) -> Result<ChangeMode, Error> {
     match answer {
         Answer::Recorded(recorded) => match &recorded.unit.outcome {
-            Outcome::Applied { .. } => Ok(Way::New),
-            Outcome::Replayed { .. } => Ok(Way::Again),
+            Outcome::Applied { .. } => Ok(ChangeMode::New),
+            Outcome::Replayed { .. } => Ok(ChangeMode::Again),
             Outcome::Rejected(rejection) => Err(Error::from(rejection.clone())),
             Outcome::Staged { .. } => Err(Error::internal("a change that waits was taken for one that is made")),
         },

@@ -7,8 +7,8 @@ use raft::{Role, Status as RaftStatus, View, status::Member};
 use statemachine::{MeshState, presence::Census, record::ShardStatus};
 use tonic::{Request, Response, Status};
 
-use super::{Api, Received};
-use crate::{convert, error::endpoint, ports::CertificateExpiry};
+use super::{Api, ServiceRequest};
+use crate::{error::endpoint, ports::CertificateExpiry, wire::convert};
 
 /// A member that has not answered its leader for so long counts as unreachable.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(3);
@@ -16,15 +16,17 @@ const UNREACHABLE_AFTER: Duration = Duration::from_secs(3);
 #[tonic::async_trait]
 impl ClusterService for Api {
     async fn get_status(&self, request: Request<v1::GetStatusRequest>) -> Result<Response<v1::Status>, Status> {
-        self.answer(request, async |_: Received<v1::GetStatusRequest>| Ok(self.status()))
-            .await
+        self.answer(request, async |_: ServiceRequest<v1::GetStatusRequest>| {
+            Ok(self.status())
+        })
+        .await
     }
 
     async fn list_members(
         &self,
         request: Request<v1::ListMembersRequest>,
     ) -> Result<Response<v1::ListMembersResponse>, Status> {
-        self.answer(request, async |received: Received<v1::ListMembersRequest>| {
+        self.answer(request, async |received: ServiceRequest<v1::ListMembersRequest>| {
             let view = self.view(&received).await?;
             Ok(self.members(&view))
         })
@@ -63,7 +65,7 @@ impl ClusterService for Api {
         &self,
         request: Request<v1::ListAlarmsRequest>,
     ) -> Result<Response<v1::ListAlarmsResponse>, Status> {
-        self.answer(request, async |received: Received<v1::ListAlarmsRequest>| {
+        self.answer(request, async |received: ServiceRequest<v1::ListAlarmsRequest>| {
             Ok(self.list_alarms_of(&self.view(&received).await?))
         })
         .await
@@ -88,7 +90,7 @@ impl ClusterService for Api {
     }
 
     async fn get_upgrade(&self, request: Request<v1::GetUpgradeRequest>) -> Result<Response<v1::Upgrade>, Status> {
-        self.answer(request, async |received: Received<v1::GetUpgradeRequest>| {
+        self.answer(request, async |received: ServiceRequest<v1::GetUpgradeRequest>| {
             Ok(self.upgrade(&self.view(&received).await?))
         })
         .await

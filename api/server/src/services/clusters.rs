@@ -7,8 +7,12 @@ use statemachine::{
 };
 use tonic::{Request, Response, Status};
 
-use super::{Api, Received};
-use crate::{Error, convert, cursor::Filter, filter, listing::Page};
+use super::{Api, ServiceRequest};
+use crate::{
+    Error,
+    read::{cursor::Filter, filter, paging::Page},
+    wire::convert,
+};
 
 fn cluster_id(text: &str) -> Result<ClusterId, Error> {
     ClusterId::new(text).map_err(|error| Error::invalid("id", error.to_string()))
@@ -24,7 +28,7 @@ impl ClusterDescriptorService for Api {
     }
 
     async fn get_cluster(&self, request: Request<v1::GetClusterRequest>) -> Result<Response<v1::Cluster>, Status> {
-        self.answer(request, async |received: Received<v1::GetClusterRequest>| {
+        self.answer(request, async |received: ServiceRequest<v1::GetClusterRequest>| {
             let id = cluster_id(&received.message.id)?;
             let view = self.view(&received).await?;
             let mesh = &view.state().mesh;
@@ -92,20 +96,20 @@ impl ClusterDescriptorService for Api {
 impl Api {
     async fn list_clusters_page(
         &self,
-        received: Received<v1::ListClustersRequest>,
+        received: ServiceRequest<v1::ListClustersRequest>,
     ) -> Result<Response<v1::ListClustersResponse>, Error> {
         let v1::ListClustersRequest { limit, cursor, state } = &received.message;
         let wanted = filter::Clusters::new(*state)?;
         let filter = Filter::new("ListClusters", &[&state.to_string()]);
         let view = self.view(&received).await?;
-        let page = Page::begin(&self.core, view, *limit, cursor, filter)?;
+        let page = Page::begin(&self.core.pager, view, *limit, cursor, filter)?;
         let after = page.after.as_deref().map(cluster_id).transpose()?;
-        let mesh = page.mesh(&self.core, &received.call).await?;
+        let mesh = page.mesh(&self.core.pager, &received.call).await?;
         let matching = mesh
             .clusters_after(after.as_ref())
             .filter(|cluster| wanted.selects(cluster));
         let records = matching.map(|cluster| convert::cluster(cluster));
-        let (items, next_cursor) = page.fill(&self.core, Some(&mesh), records, |last| last.id.clone());
+        let (items, next_cursor) = page.fill(&self.core.pager, Some(&mesh), records, |last| last.id.clone());
         let answer = v1::ListClustersResponse {
             items,
             next_cursor,

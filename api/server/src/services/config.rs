@@ -11,16 +11,22 @@ use statemachine::{
 use tonic::{Request, Response, Status};
 
 use super::{
-    Api, Received,
-    history_loss::Kept,
+    Api, ServiceRequest,
+    history_loss::RetainedHistory,
     settings::{is_null, number},
 };
-use crate::{Error, context::Call, convert, cursor::Filter, error::REPLAYED, history::Wanted, listing::Page};
+use crate::{
+    Error,
+    call::Call,
+    error::REPLAYED,
+    read::{cursor::Filter, history::ReadCancellation, paging::Page},
+    wire::convert,
+};
 
 #[tonic::async_trait]
 impl ConfigService for Api {
     async fn get_config(&self, request: Request<v1::GetConfigRequest>) -> Result<Response<v1::Config>, Status> {
-        self.answer(request, async |received: Received<v1::GetConfigRequest>| {
+        self.answer(request, async |received: ServiceRequest<v1::GetConfigRequest>| {
             let view = self.view(&received).await?;
             let mesh = &view.state().mesh;
             let config = mesh.config().ok_or_else(|| Error::not_found("config", Config::ID))?;
@@ -102,7 +108,7 @@ impl Api {
         }
         let items = answer.get_ref().items.iter();
         let after = Settings::of(&items.map(|item| (item.name.clone(), item.value)).collect());
-        answer.get_mut().history_loss = self.history_loss(call, before, Kept::By(after.into())).await;
+        answer.get_mut().history_loss = self.history_loss(call, before, RetainedHistory::By(after.into())).await;
         answer
     }
 
@@ -114,7 +120,7 @@ impl Api {
             let why = format!("name a revision from 1 to {newest}; `mesh config history` shows which there are");
             return Err(Error::invalid("toRevision", why));
         }
-        let read = move |_: &Wanted| Ok(view.record_at(Kind::Config, Config::ID, to)?);
+        let read = move |_: &ReadCancellation| Ok(view.record_at(Kind::Config, Config::ID, to)?);
         match self.core.history.read(&call.request_id, call.deadline, read).await? {
             Some(Record::Config(config)) => Ok(config.overrides.clone()),
             _ => Err(Error::not_found("config", Config::ID)),
@@ -123,12 +129,12 @@ impl Api {
 
     async fn list_config_versions_page(
         &self,
-        received: Received<v1::ListConfigVersionsRequest>,
+        received: ServiceRequest<v1::ListConfigVersionsRequest>,
     ) -> Result<Response<v1::ListConfigVersionsResponse>, Error> {
         let v1::ListConfigVersionsRequest { limit, cursor } = &received.message;
         let filter = Filter::new("ListConfigVersions", &[]);
         let view = self.view(&received).await?;
-        let page = Page::begin(&self.core, view, *limit, cursor, filter)?;
+        let page = Page::begin(&self.core.pager, view, *limit, cursor, filter)?;
         let below = match page.after.as_deref() {
             None => page.revision().next(),
             Some(text) => Revision(
@@ -137,10 +143,10 @@ impl Api {
             ),
         };
         let (view, most) = (page.view.clone(), page.limit.saturating_add(1));
-        let read = move |wanted: &Wanted| {
+        let read = move |cancellation: &ReadCancellation| {
             let mut versions = Vec::new();
             for revision in view.changes_before(Kind::Config, Config::ID, below, most)? {
-                if wanted.is_over() {
+                if cancellation.is_over() {
                     break;
                 }
                 versions.extend(view.unit(revision)?.as_deref().and_then(version));
@@ -149,7 +155,9 @@ impl Api {
         };
         let call = &received.call;
         let found: Vec<v1::ConfigVersion> = self.core.history.read(&call.request_id, call.deadline, read).await?;
-        let (items, next_cursor) = page.fill(&self.core, None, found.into_iter(), |last| last.revision.to_string());
+        let (items, next_cursor) = page.fill(&self.core.pager, None, found.into_iter(), |last| {
+            last.revision.to_string()
+        });
         let mesh = &page.view.state().mesh;
         let answer = v1::ListConfigVersionsResponse {
             items,

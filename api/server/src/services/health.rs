@@ -22,7 +22,7 @@ fn serving(core: &Core) -> ServingStatus {
 
 /// Every service of the node is served or none, so its name only has to be right.
 fn known(service: &str) -> bool {
-    service.is_empty() || crate::grpc::served().contains(&service)
+    service.is_empty() || crate::services::grpc::served().contains(&service)
 }
 
 #[tonic::async_trait]

@@ -5,10 +5,10 @@ use raft::View;
 use statemachine::{Revision, plan::retention::oldest_kept, record::Settings};
 
 use super::Api;
-use crate::{Error, context::Call, convert, history::Wanted};
+use crate::{Error, call::Call, read::history::ReadCancellation, wire::convert};
 
 /// The history that is kept after a change.
-pub(crate) enum Kept {
+pub(crate) enum RetainedHistory {
     /// The history that these settings ask to keep.
     By(Box<Settings>),
     /// Everything from this revision on.
@@ -18,14 +18,19 @@ pub(crate) enum Kept {
 impl Api {
     /// The revisions that were kept in `before` and are not kept after a change; none if all of them stay. The change may have
     /// been made already, so nothing here may fail: what cannot be read is not told.
-    pub(super) async fn history_loss(&self, call: &Call, before: View, after: Kept) -> Option<v1::HistoryLoss> {
-        let read = move |_: &Wanted| loss(&before, &after);
+    pub(super) async fn history_loss(
+        &self,
+        call: &Call,
+        before: View,
+        after: RetainedHistory,
+    ) -> Option<v1::HistoryLoss> {
+        let read = move |_: &ReadCancellation| loss(&before, &after);
         let read = self.core.history.read(&call.request_id, call.deadline, read).await;
         read.unwrap_or_default()
     }
 }
 
-fn loss(view: &View, after: &Kept) -> Result<Option<v1::HistoryLoss>, Error> {
+fn loss(view: &View, after: &RetainedHistory) -> Result<Option<v1::HistoryLoss>, Error> {
     let mesh = &view.state().mesh;
     // History that the settings in force let go of is not lost by this change.
     let kept = |settings: &Settings| -> Result<Revision, Error> {
@@ -34,9 +39,9 @@ fn loss(view: &View, after: &Kept) -> Result<Option<v1::HistoryLoss>, Error> {
     };
     let (first, next) = match after {
         // Below level 2 nothing compacts by itself.
-        Kept::By(_) if mesh.feature_level() < 2 => return Ok(None),
-        Kept::By(settings) => (kept(mesh.settings())?, kept(settings)?),
-        Kept::From(oldest) => (mesh.floor().max(Revision(1)), *oldest),
+        RetainedHistory::By(_) if mesh.feature_level() < 2 => return Ok(None),
+        RetainedHistory::By(settings) => (kept(mesh.settings())?, kept(settings)?),
+        RetainedHistory::From(oldest) => (mesh.floor().max(Revision(1)), *oldest),
     };
     if next <= first {
         return Ok(None);

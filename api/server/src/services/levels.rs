@@ -5,13 +5,13 @@ use raft::{Consistency, View};
 use statemachine::{ApprovalId, Command, CompactHistory, FinalizeUpgrade, Rejection, Revision};
 use tonic::{Request, Response, Status};
 
-use super::{Api, Received, history_loss::Kept};
-use crate::{Error, context::Call, history::Wanted};
+use super::{Api, ServiceRequest, history_loss::RetainedHistory};
+use crate::{Error, call::Call, read::history::ReadCancellation};
 
 impl Api {
     pub(super) async fn history(
         &self,
-        received: Received<v1::GetHistoryRequest>,
+        received: ServiceRequest<v1::GetHistoryRequest>,
     ) -> Result<Response<v1::History>, Error> {
         let view = self.view(&received).await?;
         let state = &view.state().mesh;
@@ -36,7 +36,7 @@ impl Api {
         let before = self.core.handle.view();
         let mut answer: Response<v1::Compaction> = self.core.mutate(request, |_| Ok(command)).await?;
         let oldest = Revision(answer.get_ref().oldest_revision);
-        answer.get_mut().history_loss = self.history_loss(&call, before, Kept::From(oldest)).await;
+        answer.get_mut().history_loss = self.history_loss(&call, before, RetainedHistory::From(oldest)).await;
         Ok(answer)
     }
 
@@ -52,7 +52,7 @@ impl Api {
             (revision, keep_ms) => (Revision(revision), keep_ms),
         };
         let view = self.core.handle.read(Consistency::Linearizable, call.deadline).await?;
-        let read = move |_: &Wanted| {
+        let read = move |_: &ReadCancellation| {
             let (to, keep_ms) = asked;
             if keep_ms == 0 {
                 // 0 where its history is gone, which needs no looking after; apply refuses what is yet to come.

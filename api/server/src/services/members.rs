@@ -7,13 +7,16 @@ use tokio::time::Instant;
 use tonic::Response;
 
 use super::{
-    Api, Received,
-    changes::{Change, Way},
+    Api, ServiceRequest,
+    changes::{Change, ChangeMode},
 };
 use crate::{
-    Error, convert,
+    Error,
     error::removed_for_good,
-    join_token::{Contact, JoinToken, SECRET_BYTES},
+    wire::{
+        convert,
+        join_token::{Contact, JoinToken, SECRET_BYTES},
+    },
 };
 
 /// How long an invitation lasts where nothing is said.
@@ -28,7 +31,7 @@ const ADDRESS_BYTES_MAX: usize = 261;
 impl Api {
     pub(super) async fn add(
         &self,
-        received: Received<v1::AddMemberRequest>,
+        received: ServiceRequest<v1::AddMemberRequest>,
     ) -> Result<Response<v1::ListMembersResponse>, Error> {
         let (call, message) = (&received.call, &received.message);
         let node = numbered(message.id)?;
@@ -57,7 +60,7 @@ impl Api {
 
     pub(super) async fn promote(
         &self,
-        received: Received<v1::PromoteMemberRequest>,
+        received: ServiceRequest<v1::PromoteMemberRequest>,
     ) -> Result<Response<v1::ListMembersResponse>, Error> {
         let (call, message) = (&received.call, &received.message);
         let node = numbered(message.id)?;
@@ -91,7 +94,7 @@ impl Api {
 
     pub(super) async fn remove(
         &self,
-        received: Received<v1::RemoveMemberRequest>,
+        received: ServiceRequest<v1::RemoveMemberRequest>,
     ) -> Result<Response<v1::ListMembersResponse>, Error> {
         let (call, message) = (&received.call, &received.message);
         let (node, force) = (numbered(message.id)?, message.force);
@@ -114,7 +117,7 @@ impl Api {
 
     pub(super) async fn transfer(
         &self,
-        received: Received<v1::TransferLeadershipRequest>,
+        received: ServiceRequest<v1::TransferLeadershipRequest>,
     ) -> Result<Response<v1::Status>, Error> {
         let (call, message) = (&received.call, &received.message);
         let to = (message.to != 0).then_some(NodeId(message.to));
@@ -125,7 +128,7 @@ impl Api {
         let rules = handle.check_change(MemberChange::Transfer(to), call.deadline).await;
         let way = self.decide(&received, &change, rules.map_err(Error::from)).await?;
         // Whoever leads after the first attempt is as good as any other.
-        let done = way == Way::Again && to.is_none();
+        let done = way == ChangeMode::Again && to.is_none();
         if way.makes() && !done {
             tracing::info!(actor = %call.principal.subject, why = %change.why(), ?to, "leadership is handed over by request");
             let handed = handle.transfer_leadership(to, call.deadline).await;
@@ -136,7 +139,7 @@ impl Api {
 
     pub(super) async fn invite(
         &self,
-        received: Received<v1::InviteMemberRequest>,
+        received: ServiceRequest<v1::InviteMemberRequest>,
     ) -> Result<Response<v1::Invitation>, Error> {
         let (call, message) = (&received.call, &received.message);
         let ttl_ms = match message.ttl_ms {
@@ -173,7 +176,7 @@ impl Api {
     /// Invites a node, and answers the token that it needs.
     async fn invited(
         &self,
-        received: &Received<v1::InviteMemberRequest>,
+        received: &ServiceRequest<v1::InviteMemberRequest>,
         change: &Change,
         node: NodeId,
         ttl_ms: u64,
@@ -253,7 +256,7 @@ impl Api {
 }
 
 fn asked<T: prost::Message>(
-    received: &Received<T>,
+    received: &ServiceRequest<T>,
     action: NodeAction,
     node: NodeId,
     reason: &str,

@@ -9,6 +9,8 @@ mod changes;
 mod cluster;
 mod clusters;
 mod config;
+mod effects;
+pub(crate) mod grpc;
 mod health;
 mod history_loss;
 mod levels;
@@ -21,28 +23,33 @@ mod presence;
 mod settings;
 mod shards;
 
-use std::{future::Future, sync::Arc, time::Duration};
+use std::{future::Future, sync::Arc};
 
 use http::{Extensions, HeaderMap};
 use raft::View;
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status, metadata::MetadataMap};
 
-pub(crate) use history_loss::Kept;
-
-use crate::{Error, context::Call, core::Core, headers, listing::Page, shares::Shares};
+use crate::{
+    Error,
+    call::Call,
+    core::Core,
+    limits::permits::Quota,
+    read::paging::Page,
+    wire::{convert, headers},
+};
 
 /// All services of one node.
 pub(crate) struct Api {
     core: Arc<Core>,
     /// Pages of shards as they were sent.
-    pages: shards::Pages,
+    pages: shards::PageCache,
     /// Reports of this node that are being put together: each reads the disk.
     reports: Arc<Semaphore>,
     /// Simulations and reshapings that are being computed: each keeps a processor busy.
     simulations: Arc<Semaphore>,
     /// What each principal has of them, those that wait for a place among them.
-    simulated_for: Arc<Shares<String>>,
+    simulated_for: Arc<Quota<String>>,
 }
 
 /// How many simulations are computed at once.
@@ -55,16 +62,13 @@ fn length_ms(field: &str, given: Option<prost_types::Duration>) -> Result<Option
     let Some(given) = given else {
         return Ok(None);
     };
-    // Looked at before it is converted: the conversion negates, which the smallest number does not survive.
-    let negative = given.seconds < 0 || given.nanos < 0;
-    let time = (!negative).then(|| Duration::try_from(given).ok()).flatten();
-    let time = time.ok_or_else(|| Error::invalid(field, "not a length of time"))?;
+    let time = convert::checked_duration(given).ok_or_else(|| Error::invalid(field, "not a length of time"))?;
     let ms = time.as_nanos().div_ceil(1_000_000);
     Ok(Some(u64::try_from(ms).unwrap_or(u64::MAX)))
 }
 
 /// A request that has been taken apart.
-struct Received<T> {
+struct ServiceRequest<T> {
     call: Arc<Call>,
     headers: HeaderMap,
     message: T,
@@ -73,11 +77,11 @@ struct Received<T> {
 impl Api {
     pub(crate) fn new(core: Arc<Core>) -> Self {
         Self {
-            pages: shards::Pages::new(core.config.limits.kept_pages_bytes_max),
+            pages: shards::PageCache::new(core.config.limits.kept_pages_bytes_max),
             core,
             reports: Arc::new(Semaphore::new(node::REPORTS_AT_ONCE)),
             simulations: Arc::new(Semaphore::new(SIMULATIONS_AT_ONCE)),
-            simulated_for: Shares::new(SIMULATIONS_EACH),
+            simulated_for: Quota::new(SIMULATIONS_EACH),
         }
     }
 
@@ -85,13 +89,13 @@ impl Api {
     async fn answer<T, A, F: Future<Output = Result<Response<A>, Error>>>(
         &self,
         request: Request<T>,
-        read: impl FnOnce(Received<T>) -> F,
+        read: impl FnOnce(ServiceRequest<T>) -> F,
     ) -> Result<Response<A>, Status> {
         let call = Call::of(&request)?;
         let (metadata, _, message) = request.into_parts();
         let headers = metadata.into_headers();
         let keyed = headers.contains_key(headers::IDEMPOTENCY_KEY);
-        let received = Received {
+        let received = ServiceRequest {
             call: Arc::clone(&call),
             headers,
             message,
@@ -107,7 +111,7 @@ impl Api {
     }
 
     /// The state as fresh as the request asks for.
-    async fn view<T>(&self, received: &Received<T>) -> Result<View, Error> {
+    async fn view<T>(&self, received: &ServiceRequest<T>) -> Result<View, Error> {
         self.viewed(&received.headers, &received.call).await
     }
 

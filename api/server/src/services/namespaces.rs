@@ -10,10 +10,15 @@ use statemachine::{
 use tonic::{Request, Response, Status};
 
 use super::{
-    Api, Received, length_ms,
+    Api, ServiceRequest, length_ms,
     shards::{check_ceiling, late},
 };
-use crate::{Error, context::Call, convert, cursor::Filter, filter, headers, history::Wanted, listing::Page};
+use crate::{
+    Error,
+    call::Call,
+    read::{cursor::Filter, filter, history::ReadCancellation, paging::Page},
+    wire::{convert, headers},
+};
 
 pub(super) fn namespace_id(field: &str, text: &str) -> Result<NamespaceId, Error> {
     NamespaceId::new(text).map_err(|error| Error::invalid(field, error.to_string()))
@@ -63,7 +68,7 @@ impl NamespaceService for Api {
         &self,
         request: Request<v1::GetNamespaceRequest>,
     ) -> Result<Response<v1::Namespace>, Status> {
-        self.answer(request, async |received: Received<v1::GetNamespaceRequest>| {
+        self.answer(request, async |received: ServiceRequest<v1::GetNamespaceRequest>| {
             let id = namespace_id("id", &received.message.id)?;
             let view = self.view(&received).await?;
             let mesh = &view.state().mesh;
@@ -145,20 +150,20 @@ impl NamespaceService for Api {
 impl Api {
     async fn list_namespaces_page(
         &self,
-        received: Received<v1::ListNamespacesRequest>,
+        received: ServiceRequest<v1::ListNamespacesRequest>,
     ) -> Result<Response<v1::ListNamespacesResponse>, Error> {
         let v1::ListNamespacesRequest { limit, cursor, phase } = &received.message;
         let wanted = filter::Namespaces::new(*phase)?;
         let filter = Filter::new("ListNamespaces", &[&phase.to_string()]);
         let view = self.view(&received).await?;
-        let page = Page::begin(&self.core, view, *limit, cursor, filter)?;
+        let page = Page::begin(&self.core.pager, view, *limit, cursor, filter)?;
         let after = page.after.as_deref().map(|after| namespace_id("cursor", after));
         let after = after.transpose()?;
-        let mesh = page.mesh(&self.core, &received.call).await?;
+        let mesh = page.mesh(&self.core.pager, &received.call).await?;
         let matching = mesh.namespaces_after(after.as_ref());
         let matching = matching.filter(|namespace| wanted.selects(namespace));
         let records = matching.map(|namespace| convert::namespace(namespace));
-        let (items, next_cursor) = page.fill(&self.core, Some(&mesh), records, |last| last.id.clone());
+        let (items, next_cursor) = page.fill(&self.core.pager, Some(&mesh), records, |last| last.id.clone());
         let answer = v1::ListNamespacesResponse {
             items,
             next_cursor,
@@ -201,8 +206,8 @@ impl Api {
             shards: before.spec.shards,
             ..spec.clone()
         };
-        let planned = move |wanted: &Wanted| {
-            reshape::target(&view.state().mesh, &before, &laid_out, &|| !wanted.is_over()).ok_or_else(late)
+        let planned = move |cancellation: &ReadCancellation| {
+            reshape::target(&view.state().mesh, &before, &laid_out, &|| !cancellation.is_over()).ok_or_else(late)
         };
         let target = self.worked_out(call, planned).await?;
         Ok(ReshapeNamespace {

@@ -13,10 +13,12 @@ use serde_json::{Value, json};
 use statemachine::NodeAction;
 use tonic::{Request, Response, Status};
 
-use super::{Api, Received, changes::Change};
+use super::{Api, ServiceRequest, changes::Change};
 use crate::{
-    Error, convert, headers, metrics,
+    Error,
     ports::{Inspect, Section},
+    telemetry::metrics,
+    wire::{convert, headers},
 };
 
 /// Reports that one node puts together at once; further callers wait their turn, each until its deadline.
@@ -39,7 +41,7 @@ impl NodeService for Api {
         &self,
         request: Request<v1::GetNodeReportRequest>,
     ) -> Result<Response<v1::NodeReport>, Status> {
-        self.answer(request, async |received: Received<v1::GetNodeReportRequest>| {
+        self.answer(request, async |received: ServiceRequest<v1::GetNodeReportRequest>| {
             let sections = self.sections(received.call.deadline).await?;
             let report = v1::NodeReport {
                 node: self.core.handle.node().0,
@@ -52,7 +54,7 @@ impl NodeService for Api {
     }
 
     async fn set_log_level(&self, request: Request<v1::SetLogLevelRequest>) -> Result<Response<v1::LogLevel>, Status> {
-        self.answer(request, async |received: Received<v1::SetLogLevelRequest>| {
+        self.answer(request, async |received: ServiceRequest<v1::SetLogLevelRequest>| {
             headers::no_dry_run(&received.headers)?;
             let subject = format!("node/{}", self.core.handle.node());
             let change = Change::of(&received, NodeAction::LogLevel, subject, ("", ""))?;
@@ -148,7 +150,7 @@ impl Api {
         })
     }
 
-    fn change_log_level(&self, received: &Received<v1::SetLogLevelRequest>) -> Result<v1::LogLevel, Error> {
+    fn change_log_level(&self, received: &ServiceRequest<v1::SetLogLevelRequest>) -> Result<v1::LogLevel, Error> {
         let (call, message) = (&received.call, &received.message);
         let inspect = self.inspect()?;
         if message.filter.len() > FILTER_BYTES_MAX {

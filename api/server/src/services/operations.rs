@@ -8,8 +8,12 @@ use statemachine::{CancelOperation, OperationId, record::OperationState};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
-use super::{Api, Received};
-use crate::{Error, convert, cursor::Filter, filter, listing::Page, operation_hub::LOOK_AGAIN};
+use super::{Api, ServiceRequest};
+use crate::{
+    Error,
+    read::{cursor::Filter, filter, operation_hub::LOOK_AGAIN, paging::Page},
+    wire::convert,
+};
 
 /// How long before its caller's deadline a long poll answers.
 const ANSWER_BEFORE: Duration = Duration::from_millis(200);
@@ -50,14 +54,14 @@ impl OperationService for Api {
 }
 
 impl Api {
-    async fn get(&self, received: Received<v1::GetOperationRequest>) -> Result<Response<v1::Operation>, Error> {
+    async fn get(&self, received: ServiceRequest<v1::GetOperationRequest>) -> Result<Response<v1::Operation>, Error> {
         let id = operation_id(&received.message.id)?;
         let Some(seen) = received.message.wait_version else {
             return self.operation(&self.view(&received).await?, &id);
         };
         let until = self.poll_until(&received)?;
-        let place = self.core.places.long_poll(&received.call.principal.subject)?;
-        let waiter = self.core.hub.wait(&id);
+        let permit = self.core.permits.long_poll(&received.call.principal.subject)?;
+        let waiter = self.core.operations.wait(&id);
         let mut view = self.view(&received).await?;
         loop {
             // Made before the state is looked at, so that no change falls in between.
@@ -70,7 +74,7 @@ impl Api {
             };
             let now = Instant::now();
             if news || now >= until || self.core.stop.is_cancelled() {
-                drop(place);
+                drop(permit);
                 return self.operation(&view, &id);
             }
             tokio::select! {
@@ -83,18 +87,13 @@ impl Api {
     }
 
     /// When a long poll answers in any case.
-    fn poll_until(&self, received: &Received<v1::GetOperationRequest>) -> Result<Instant, Error> {
+    fn poll_until(&self, received: &ServiceRequest<v1::GetOperationRequest>) -> Result<Instant, Error> {
         let deadlines = &self.core.config.deadlines;
         let most = Duration::from_millis(deadlines.long_poll_max_ms);
         let wait = match received.message.timeout {
             None => Duration::from_millis(deadlines.long_poll_default_ms),
-            // Looked at before it is converted: the conversion negates, which the smallest number does not survive.
-            Some(timeout) if timeout.seconds < 0 || timeout.nanos < 0 => {
-                return Err(Error::invalid("timeout", "a wait cannot be negative"));
-            }
-            Some(timeout) => {
-                Duration::try_from(timeout).map_err(|_| Error::invalid("timeout", "not a length of time"))?
-            }
+            Some(timeout) => convert::checked_duration(timeout)
+                .ok_or_else(|| Error::invalid("timeout", "a wait cannot be negative"))?,
         };
         if wait > most {
             return Err(Error::invalid("timeout", format!("at most {} s", most.as_secs())));
@@ -117,7 +116,7 @@ impl Api {
 
     async fn list_operations_page(
         &self,
-        received: Received<v1::ListOperationsRequest>,
+        received: ServiceRequest<v1::ListOperationsRequest>,
     ) -> Result<Response<v1::ListOperationsResponse>, Error> {
         let v1::ListOperationsRequest {
             limit,
@@ -128,14 +127,14 @@ impl Api {
         let wanted = filter::Operations::new(*state, target)?;
         let filter = Filter::new("ListOperations", &[&state.to_string(), target]);
         let view = self.view(&received).await?;
-        let page = Page::begin(&self.core, view, *limit, cursor, filter)?;
+        let page = Page::begin(&self.core.pager, view, *limit, cursor, filter)?;
         let before = page.after.as_deref().map(operation_id).transpose()?;
-        let mesh = page.mesh(&self.core, &received.call).await?;
+        let mesh = page.mesh(&self.core.pager, &received.call).await?;
         let matching = mesh
             .operations_before(before.as_ref())
             .filter(|operation| wanted.selects(operation));
         let records = matching.map(|operation| convert::operation(operation));
-        let (items, next_cursor) = page.fill(&self.core, Some(&mesh), records, |last| last.id.clone());
+        let (items, next_cursor) = page.fill(&self.core.pager, Some(&mesh), records, |last| last.id.clone());
         let answer = v1::ListOperationsResponse {
             items,
             next_cursor,

@@ -8,8 +8,13 @@ use statemachine::{
 };
 use tonic::{Request, Response, Status};
 
-use super::{Api, Received, length_ms};
-use crate::{Error, context::Call, convert, cursor::Filter, filter, listing::Page};
+use super::{Api, ServiceRequest, length_ms};
+use crate::{
+    Error,
+    call::Call,
+    read::{cursor::Filter, filter, paging::Page},
+    wire::convert,
+};
 
 /// What was named, as far as it goes into the audit trail without having been looked at.
 fn shown(text: &str) -> String {
@@ -30,7 +35,7 @@ impl PeerService for Api {
     }
 
     async fn get_peer(&self, request: Request<v1::GetPeerRequest>) -> Result<Response<v1::Peer>, Status> {
-        self.answer(request, async |received: Received<v1::GetPeerRequest>| {
+        self.answer(request, async |received: ServiceRequest<v1::GetPeerRequest>| {
             let id = peer_id(&received.message.id)?;
             let view = self.view(&received).await?;
             let mesh = &view.state().mesh;
@@ -191,7 +196,7 @@ impl PeerService for Api {
 impl Api {
     async fn list_peers_page(
         &self,
-        received: Received<v1::ListPeersRequest>,
+        received: ServiceRequest<v1::ListPeersRequest>,
     ) -> Result<Response<v1::ListPeersResponse>, Error> {
         let v1::ListPeersRequest {
             limit,
@@ -203,12 +208,12 @@ impl Api {
         let view = self.view(&received).await?;
         let wanted = filter::Peers::new(*status, cluster, selector, view.state().mesh.feature_level())?;
         let filter = Filter::new("ListPeers", &[&status.to_string(), cluster, selector]);
-        let page = Page::begin(&self.core, view, *limit, cursor, filter)?;
+        let page = Page::begin(&self.core.pager, view, *limit, cursor, filter)?;
         let after = page.after.as_deref().map(peer_id).transpose()?;
-        let mesh = page.mesh(&self.core, &received.call).await?;
+        let mesh = page.mesh(&self.core.pager, &received.call).await?;
         let matching = mesh.peers_after(after.as_ref()).filter(|peer| wanted.selects(peer));
         let records = matching.map(|peer| convert::peer(peer));
-        let (items, next_cursor) = page.fill(&self.core, Some(&mesh), records, |last| last.id.clone());
+        let (items, next_cursor) = page.fill(&self.core.pager, Some(&mesh), records, |last| last.id.clone());
         let answer = v1::ListPeersResponse {
             items,
             next_cursor,

@@ -10,8 +10,14 @@ use statemachine::{
 };
 use tonic::{Request, Response, Status};
 
-use super::{Api, Received};
-use crate::{Error, convert, cursor::Filter, headers, listing::Page, metrics::HeartbeatLabels, ports::Beat};
+use super::{Api, ServiceRequest};
+use crate::{
+    Error,
+    ports::Beat,
+    read::{cursor::Filter, paging::Page},
+    telemetry::metrics::HeartbeatLabels,
+    wire::{convert, headers},
+};
 
 /// The largest figure of a peer: what JSON carries as a number.
 const FIGURE_MAX: u64 = (1 << 53) - 1;
@@ -36,7 +42,7 @@ impl PresenceService for Api {
 impl Api {
     async fn peer_is_there(
         &self,
-        received: Received<v1::HeartbeatRequest>,
+        received: ServiceRequest<v1::HeartbeatRequest>,
     ) -> Result<Response<v1::HeartbeatResponse>, Error> {
         headers::no_dry_run(&received.headers)?;
         let handle = &self.core.handle;
@@ -69,7 +75,7 @@ impl Api {
     }
 
     /// The peer that a heartbeat names, which has to be the caller.
-    fn named_peer(&self, received: &Received<v1::HeartbeatRequest>) -> Result<PeerId, Error> {
+    fn named_peer(&self, received: &ServiceRequest<v1::HeartbeatRequest>) -> Result<PeerId, Error> {
         let (call, named) = (&received.call, &received.message.id);
         let named = PeerId::new(named).map_err(|error| Error::invalid("id", error.to_string()))?;
         match &call.principal.peer {
@@ -82,7 +88,7 @@ impl Api {
                 let error = Error::scope_missing(proto::methods::Scope::Peer, &held)
                     .hint("a peer speaks for itself alone: use the credential of the peer that the call names");
                 self.core
-                    .note_refusal(call, "peers.heartbeat", format!("peer/{named}"), &error);
+                    .note_refusal(call.audit_source(), "peers.heartbeat", format!("peer/{named}"), &error);
                 Err(error)
             }
         }
@@ -90,17 +96,17 @@ impl Api {
 
     async fn list_presence_page(
         &self,
-        received: Received<v1::ListPresenceRequest>,
+        received: ServiceRequest<v1::ListPresenceRequest>,
     ) -> Result<Response<v1::ListPresenceResponse>, Error> {
         let v1::ListPresenceRequest { limit, cursor, health } = &received.message;
         let wanted = wanted(*health)?;
         let filter = Filter::new("ListPresence", &[&health.to_string()]);
         let now_ms = self.core.handle.mesh_time_ms()?;
         let view = self.core.handle.confirm_leadership(received.call.deadline).await?;
-        let page = Page::begin(&self.core, view, *limit, cursor, filter)?;
+        let page = Page::begin(&self.core.pager, view, *limit, cursor, filter)?;
         let after = page.after.as_deref().map(PeerId::new).transpose();
         let after = after.map_err(|error| Error::invalid("cursor", error.to_string()))?;
-        let mesh = page.mesh(&self.core, &received.call).await?;
+        let mesh = page.mesh(&self.core.pager, &received.call).await?;
         let matching = mesh
             .peers_after(after.as_ref())
             .filter(|peer| wanted.is_none_or(|health| peer.health == health));
@@ -116,7 +122,7 @@ impl Api {
             .iter()
             .zip(&heard)
             .map(|(peer, heard)| presence(peer, heard.as_ref(), heard.as_ref().map(ago)));
-        let (items, next_cursor) = page.fill(&self.core, Some(&mesh), shown, |last| last.peer.clone());
+        let (items, next_cursor) = page.fill(&self.core.pager, Some(&mesh), shown, |last| last.peer.clone());
         let answer = v1::ListPresenceResponse {
             items,
             next_cursor,

@@ -6,7 +6,7 @@ mod list;
 mod pages;
 mod simulate;
 
-pub(super) use pages::Pages;
+pub(super) use pages::PageCache;
 pub(super) use simulate::{check_ceiling, late};
 
 use http::HeaderMap;
@@ -20,10 +20,18 @@ use statemachine::{
 use tonic::{Request, Response, Status};
 
 use super::{
-    Api, Received,
+    Api, ServiceRequest,
     namespaces::{existing, namespace_id},
 };
-use crate::{Error, context::Call, convert, cursor, headers, history::Wanted, rest::Renewed};
+use crate::{
+    Error,
+    call::Call,
+    read::{cursor, history::ReadCancellation},
+    wire::{
+        convert,
+        headers::{self, SkipNotModified},
+    },
+};
 use proto::methods::Scope;
 
 fn shard_id(namespace: &str, index: u32) -> Result<ShardId, Error> {
@@ -80,7 +88,7 @@ impl ShardService for Api {
     }
 
     async fn get_shard(&self, request: Request<v1::GetShardRequest>) -> Result<Response<v1::Shard>, Status> {
-        self.answer(request, async |received: Received<v1::GetShardRequest>| {
+        self.answer(request, async |received: ServiceRequest<v1::GetShardRequest>| {
             let v1::GetShardRequest {
                 namespace,
                 shard,
@@ -100,7 +108,7 @@ impl ShardService for Api {
     }
 
     async fn locate_shard(&self, request: Request<v1::LocateShardRequest>) -> Result<Response<v1::Shard>, Status> {
-        self.answer(request, async |received: Received<v1::LocateShardRequest>| {
+        self.answer(request, async |received: ServiceRequest<v1::LocateShardRequest>| {
             let v1::LocateShardRequest { namespace, key } = &received.message;
             let namespace = namespace_id("namespace", namespace)?;
             if key.is_empty() {
@@ -266,7 +274,7 @@ impl Api {
         let mut response = self.record(revision, shard.meta.etag(), convert::shard_in(shard, epoch));
         if shard.mesh_epoch != epoch {
             // The ETag is that of the record, which a new epoch of the mesh does not change; what is shown does.
-            response.extensions_mut().insert(Renewed);
+            response.extensions_mut().insert(SkipNotModified);
         }
         response
     }
@@ -285,7 +293,7 @@ impl Api {
         let mesh = self.core.mesh().to_string();
         let read = {
             let (view, id) = (view.clone(), id.to_string());
-            move |_: &Wanted| {
+            move |_: &ReadCancellation| {
                 let shard = view.record_at(Kind::Shard, &id, at)?;
                 Ok((shard, view.record_at(Kind::Mesh, &mesh, at)?))
             }
@@ -332,7 +340,7 @@ fn bounded(changes: Vec<v1::ShardChange>) -> (Vec<v1::ShardChange>, bool) {
     let fits = changes.iter().take_while(|change| {
         // Key and length of each beside it.
         bytes += prost::Message::encoded_len(*change) + 4;
-        bytes <= crate::listing::PAGE_BYTES_MAX
+        bytes <= crate::read::paging::PAGE_BYTES_MAX
     });
     let count = fits.count();
     let truncated = count < changes.len();

@@ -66,8 +66,8 @@ struct Slot {
     at: Revision,
 }
 
-/// What there is for a watcher.
-pub(crate) enum Next {
+/// Result of polling a feed for a watcher.
+pub(crate) enum FeedPoll {
     /// A message, and how many revisions the watcher is behind.
     Event(Arc<Event>, u64),
     /// What comes next for it is not kept here any more.
@@ -127,11 +127,11 @@ impl Feed {
     }
 
     /// What comes after `at` for the watcher with this place, which is woken at `due` in any case.
-    pub(crate) fn next(&self, key: usize, breaks: u64, at: Position, due: Instant, cx: &Context<'_>) -> Next {
+    pub(crate) fn next(&self, key: usize, breaks: u64, at: Position, due: Instant, cx: &Context<'_>) -> FeedPoll {
         let mut inner = self.inner.lock();
         let inner = &mut *inner;
         if inner.breaks != breaks || at.revision < inner.base.revision {
-            return Next::Behind;
+            return FeedPoll::Behind;
         }
         let next = inner
             .events
@@ -146,8 +146,8 @@ impl Feed {
             }
         }
         match inner.events.get(next) {
-            Some(event) => Next::Event(Arc::clone(event), inner.head.revision.0.saturating_sub(at.revision.0)),
-            None => Next::Idle(inner.head),
+            Some(event) => FeedPoll::Event(Arc::clone(event), inner.head.revision.0.saturating_sub(at.revision.0)),
+            None => FeedPoll::Idle(inner.head),
         }
     }
 

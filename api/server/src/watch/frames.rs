@@ -7,7 +7,7 @@ use prost::Message;
 use prost_reflect::MessageDescriptor;
 use statemachine::Position;
 
-use crate::{framing::MESSAGE_HEAD_BYTES, rest};
+use crate::{rest, wire::framing::MESSAGE_HEAD_BYTES};
 
 /// What the caller reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -29,7 +29,10 @@ use super::{
     replay,
     subject::Subject,
 };
-use crate::{core::Core, cursor, history::Chained};
+use crate::{
+    core::Core,
+    read::{cursor, history::ChainedUnits},
+};
 use proto::codes::Code;
 
 /// How often it is looked after those whose time has come.
@@ -115,7 +118,7 @@ impl Hub {
     }
 
     /// The revisions after a position that are at hand, at most `limit`; none where the next one is not.
-    pub(crate) fn recent(&self, after: Position, limit: usize) -> Option<Chained> {
+    pub(crate) fn recent(&self, after: Position, limit: usize) -> Option<ChainedUnits> {
         let inner = self.inner.lock();
         let first = inner.recent.front()?.0.unit.position.revision;
         let at = usize::try_from(after.revision.next().0.checked_sub(first.0)?).ok()?;

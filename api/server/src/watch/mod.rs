@@ -7,7 +7,7 @@
 mod feed;
 mod frames;
 mod hub;
-pub(crate) mod replay;
+mod replay;
 mod request;
 mod snapshot;
 mod subject;
@@ -18,7 +18,7 @@ mod watcher;
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use http::{HeaderMap, HeaderValue, Response, header};
-use proto::{codes::Code, methods::Method, v1::watch_message::Begun};
+use proto::{codes::Code, v1::watch_message::Begun};
 use raft::View;
 use statemachine::{MeshState, Position, Revision, TimelineId};
 use tokio::time::{Instant, timeout_at};
@@ -27,17 +27,17 @@ use tonic::body::Body;
 pub(crate) use self::{frames::Wire, hub::Hub};
 use self::{
     snapshot::Snapshot,
-    subject::{Asked, Subject},
-    watcher::{Beginning, Caller, Watcher},
+    subject::{Subject, WatchOptions},
+    watcher::{Subscriber, WatchStart, Watcher},
 };
 use crate::{
     Error,
-    context::Call,
+    call::Call,
     core::Core,
-    cursor::Cursor,
-    headers,
-    metrics::{Counted, WatchLabels},
+    read::cursor::Cursor,
     rest,
+    telemetry::metrics::{GaugeGuard, WatchLabels},
+    wire::{convert, headers},
 };
 
 /// How often there is a progress message where the caller does not say.
@@ -49,9 +49,8 @@ const FUTURE_WITHIN: Duration = Duration::from_secs(2);
 /// Into how many parts the first interval is divided, so that watches that begin together do not progress together.
 const SPREAD: u32 = 16;
 
-/// A watch that is asked for.
-pub(crate) struct Opening<'a> {
-    pub(crate) method: &'static Method,
+/// A request to open a watch.
+pub(crate) struct WatchRequest<'a> {
     pub(crate) call: Arc<Call>,
     pub(crate) address: SocketAddr,
     pub(crate) headers: &'a HeaderMap,
@@ -66,20 +65,20 @@ pub(crate) struct Opening<'a> {
 ///
 /// # Errors
 /// Everything that can be wrong with the request or its token; `rate_limited` and `resource_exhausted`.
-pub(crate) async fn open(core: &Arc<Core>, opening: Opening<'_>) -> Result<Response<Body>, Error> {
-    let Opening {
-        method,
+pub(crate) async fn open(core: &Arc<Core>, hub: &Arc<Hub>, request: WatchRequest<'_>) -> Result<Response<Body>, Error> {
+    let WatchRequest {
         call,
         address,
         headers,
         message,
         wire,
         ends,
-    } = opening;
+    } = request;
+    let method = call.method;
     let level = core.handle.view().state().mesh.feature_level();
     let (subject, asked) = Subject::read(method, message, level)?;
     let interval = interval(&asked)?;
-    let place = core.places.watch(&call.principal.subject)?;
+    let permit = core.permits.watch(&call.principal.subject)?;
     let (at, snapshot) = start(core, &subject, &asked, (headers, wire), call.deadline).await?;
     let begun = begun(core, &call, headers, interval);
     let token = match snapshot {
@@ -95,26 +94,26 @@ pub(crate) async fn open(core: &Arc<Core>, opening: Opening<'_>) -> Result<Respo
         },
         transport: call.transport,
     };
-    let counted = Counted::new(&core.metrics.watches.get_or_create_owned(&labels));
+    let counted = GaugeGuard::new(&core.metrics.watches.get_or_create_owned(&labels));
     let sent = core.metrics.watch_messages.get_or_create_owned(&labels.into());
-    let feed = core.watches.feed(subject, core.mesh(), sent);
-    let first = interval * (1 + core.watches.number() % SPREAD) / SPREAD;
-    let caller = Caller {
+    let feed = hub.feed(subject, core.mesh(), sent);
+    let first = interval * (1 + hub.number() % SPREAD) / SPREAD;
+    let caller = Subscriber {
         call,
         address,
         wire,
         interval,
         ends,
-        _place: place,
+        _permit: permit,
         _counted: counted,
     };
-    let beginning = Beginning {
+    let beginning = WatchStart {
         at,
         begun,
         snapshot,
         progress_at: Instant::now() + first,
     };
-    let watcher = Watcher::new(Arc::clone(core), feed, caller, beginning);
+    let watcher = Watcher::new(Arc::clone(core), Arc::clone(hub), feed, caller, beginning);
     Ok(answer(core, wire, at.revision, watcher))
 }
 
@@ -122,7 +121,7 @@ pub(crate) async fn open(core: &Arc<Core>, opening: Opening<'_>) -> Result<Respo
 async fn start(
     core: &Core,
     subject: &Subject,
-    asked: &Asked,
+    asked: &WatchOptions,
     (headers, wire): (&HeaderMap, Wire),
     deadline: Instant,
 ) -> Result<(Position, Option<Snapshot>), Error> {
@@ -172,16 +171,12 @@ fn answer(core: &Core, wire: Wire, revision: Revision, watcher: Watcher) -> Resp
     response
 }
 
-fn interval(asked: &Asked) -> Result<Duration, Error> {
+fn interval(asked: &WatchOptions) -> Result<Duration, Error> {
     let Some(given) = asked.progress else {
         return Ok(PROGRESS_DEFAULT);
     };
     let wrong = || Error::invalid("progressInterval", "from 100ms to 10s");
-    // Looked at before it is converted: the conversion negates, which the smallest number does not survive.
-    if given.seconds < 0 || given.nanos < 0 {
-        return Err(wrong());
-    }
-    let interval = Duration::try_from(given).map_err(|_| wrong())?;
+    let interval = convert::checked_duration(given).ok_or_else(wrong)?;
     if (PROGRESS_MIN..=PROGRESS_MAX).contains(&interval) {
         Ok(interval)
     } else {
@@ -190,7 +185,7 @@ fn interval(asked: &Asked) -> Result<Duration, Error> {
 }
 
 /// The same without a token.
-fn without_token(subject: &Subject, asked: &Asked, view: &View) -> (Position, Option<Snapshot>) {
+fn without_token(subject: &Subject, asked: &WatchOptions, view: &View) -> (Position, Option<Snapshot>) {
     let mesh = &view.state().mesh;
     match (asked.snapshot, subject.is_audit()) {
         (false, _) => (mesh.position(), None),

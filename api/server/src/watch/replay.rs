@@ -6,12 +6,14 @@ use proto::codes::Code;
 use raft::View;
 use statemachine::{Position, Revision};
 
-use super::{feed::Feed, frames::Event};
+use super::{feed::Feed, frames::Event, hub::Hub};
 use crate::{
     Error,
     core::Core,
-    cursor,
-    history::{self, Chained, Wanted},
+    read::{
+        cursor,
+        history::{self, ChainedUnits, ReadCancellation},
+    },
 };
 
 /// How many revisions are taken from the store at once.
@@ -21,8 +23,8 @@ const LOOKED_AT_MAX: u64 = 4096;
 /// How many bytes of messages one read brings, about.
 const BYTES_MAX: usize = 512 * 1024;
 
-/// A piece of the past.
-pub(crate) struct Past {
+/// A batch of events read from history.
+pub(crate) struct HistoryBatch {
     pub(crate) events: VecDeque<Arc<Event>>,
     /// Everything that the watch selects up to here is in `events`.
     pub(crate) upto: Position,
@@ -32,21 +34,27 @@ pub(crate) struct Past {
 ///
 /// # Errors
 /// `compacted` and `diverged`: it cannot be gone on from there. Or history cannot be read.
-pub(crate) async fn past(core: Arc<Core>, feed: Arc<Feed>, at: Position, request_id: String) -> Result<Past, Error> {
+pub(crate) async fn past(
+    core: Arc<Core>,
+    hub: Arc<Hub>,
+    feed: Arc<Feed>,
+    at: Position,
+    request_id: String,
+) -> Result<HistoryBatch, Error> {
     let limit = usize::try_from(CHUNK).unwrap_or(usize::MAX);
-    if let Some(units) = core.watches.recent(at, limit) {
+    if let Some(units) = hub.recent(at, limit) {
         return Ok(selected(&feed, at, units));
     }
     let view = core.handle.view();
     let deadline = tokio::time::Instant::now() + std::time::Duration::from_millis(core.config.deadlines.request_max_ms);
-    let read = move |wanted: &Wanted| {
+    let read = move |cancellation: &ReadCancellation| {
         check(at, &view)?;
-        let mut past = Past {
+        let mut past = HistoryBatch {
             events: VecDeque::new(),
             upto: at,
         };
         let (mut bytes, mut looked_at) = (0, 0);
-        while bytes < BYTES_MAX && looked_at < LOOKED_AT_MAX && !wanted.is_over() {
+        while bytes < BYTES_MAX && looked_at < LOOKED_AT_MAX && !cancellation.is_over() {
             let units = read(&view, past.upto.revision)?;
             if units.is_empty() {
                 break;
@@ -86,21 +94,21 @@ pub(crate) fn check(at: Position, view: &View) -> Result<(), Error> {
 ///
 /// # Errors
 /// `compacted`, or history cannot be read.
-pub(crate) fn read(view: &View, after: Revision) -> Result<Chained, Error> {
+pub(crate) fn read(view: &View, after: Revision) -> Result<ChainedUnits, Error> {
     let first = after.next();
     let last = Revision(after.0.saturating_add(CHUNK)).min(view.position().revision);
     if first > last {
-        return Ok(Chained::new());
+        return Ok(ChainedUnits::new());
     }
     history::chained(view, first, last)
 }
 
-fn selected(feed: &Feed, after: Position, units: Chained) -> Past {
+fn selected(feed: &Feed, after: Position, units: ChainedUnits) -> HistoryBatch {
     let upto = units.last().map_or(after, |(recorded, _)| recorded.unit.position);
     let events = units
         .iter()
         .filter_map(|(recorded, previous)| feed.subject.event(recorded, *previous, &feed.mesh))
         .map(Arc::new)
         .collect();
-    Past { events, upto }
+    HistoryBatch { events, upto }
 }

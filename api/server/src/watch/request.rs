@@ -4,11 +4,11 @@ use prost_types::Duration as ProtoDuration;
 use proto::v1;
 use statemachine::record::Kind;
 
-use super::subject::{Asked, Filters, KINDS, Selects, records};
-use crate::{Error, filter};
+use super::subject::{Filters, KINDS, Selection, WatchOptions, records};
+use crate::{Error, read::filter};
 
-/// The selection of a request, its options that every watch has, and the settings of its [`crate::cursor::Filter`] as text.
-pub(super) type Read = Result<(Selects, Asked, Vec<String>), Error>;
+/// The selection of a request, its options that every watch has, and the settings of its [`crate::read::cursor::Filter`] as text.
+pub(super) type ParsedRequest = Result<(Selection, WatchOptions, Vec<String>), Error>;
 
 /// # Errors
 /// `invalid_argument`.
@@ -22,15 +22,15 @@ pub(super) fn decode<M: proto::codec::Wire>(message: &[u8]) -> Result<M, Error> 
     })
 }
 
-pub(super) fn asked(token: String, snapshot: bool, progress: Option<ProtoDuration>) -> Asked {
-    Asked {
+pub(super) fn asked(token: String, snapshot: bool, progress: Option<ProtoDuration>) -> WatchOptions {
+    WatchOptions {
         token,
         snapshot,
         progress,
     }
 }
 
-pub(super) fn all(request: v1::WatchRequest, level: u32) -> Read {
+pub(super) fn all(request: v1::WatchRequest, level: u32) -> ParsedRequest {
     let v1::WatchRequest {
         token,
         snapshot,
@@ -71,7 +71,7 @@ pub(super) fn all(request: v1::WatchRequest, level: u32) -> Read {
     Ok((selects, asked(token, snapshot, progress_interval), key))
 }
 
-pub(super) fn peers(request: v1::WatchPeersRequest, level: u32) -> Read {
+pub(super) fn peers(request: v1::WatchPeersRequest, level: u32) -> ParsedRequest {
     let v1::WatchPeersRequest {
         token,
         snapshot,
@@ -91,7 +91,7 @@ pub(super) fn peers(request: v1::WatchPeersRequest, level: u32) -> Read {
     Ok((selects, asked(token, snapshot, progress_interval), key))
 }
 
-pub(super) fn operations(request: v1::WatchOperationsRequest) -> Read {
+pub(super) fn operations(request: v1::WatchOperationsRequest) -> ParsedRequest {
     let v1::WatchOperationsRequest {
         token,
         snapshot,
@@ -110,7 +110,7 @@ pub(super) fn operations(request: v1::WatchOperationsRequest) -> Read {
     Ok((selects, asked(token, snapshot, progress_interval), key))
 }
 
-pub(super) fn clusters(request: v1::WatchClustersRequest) -> Read {
+pub(super) fn clusters(request: v1::WatchClustersRequest) -> ParsedRequest {
     let v1::WatchClustersRequest {
         token,
         snapshot,
@@ -128,7 +128,7 @@ pub(super) fn clusters(request: v1::WatchClustersRequest) -> Read {
     Ok((selects, asked(token, snapshot, progress_interval), key))
 }
 
-pub(super) fn approvals(request: v1::WatchApprovalsRequest) -> Read {
+pub(super) fn approvals(request: v1::WatchApprovalsRequest) -> ParsedRequest {
     let v1::WatchApprovalsRequest {
         token,
         snapshot,
@@ -149,7 +149,7 @@ pub(super) fn approvals(request: v1::WatchApprovalsRequest) -> Read {
     Ok((selects, asked(token, snapshot, progress_interval), key))
 }
 
-pub(super) fn namespaces(request: v1::WatchNamespacesRequest) -> Read {
+pub(super) fn namespaces(request: v1::WatchNamespacesRequest) -> ParsedRequest {
     let v1::WatchNamespacesRequest {
         token,
         snapshot,
@@ -167,7 +167,7 @@ pub(super) fn namespaces(request: v1::WatchNamespacesRequest) -> Read {
     Ok((selects, asked(token, snapshot, progress_interval), key))
 }
 
-pub(super) fn shards(request: v1::WatchShardsRequest) -> Read {
+pub(super) fn shards(request: v1::WatchShardsRequest) -> ParsedRequest {
     let v1::WatchShardsRequest {
         token,
         snapshot,
@@ -188,7 +188,7 @@ pub(super) fn shards(request: v1::WatchShardsRequest) -> Read {
     Ok((selects, asked(token, snapshot, progress_interval), key))
 }
 
-pub(super) fn audit(request: v1::WatchAuditRequest) -> Read {
+pub(super) fn audit(request: v1::WatchAuditRequest) -> ParsedRequest {
     let v1::WatchAuditRequest {
         token,
         snapshot,
@@ -219,7 +219,7 @@ pub(super) fn audit(request: v1::WatchAuditRequest) -> Read {
     };
     let canonical = include_canonical;
     Ok((
-        Selects::Trail { trail, canonical },
+        Selection::Trail { trail, canonical },
         asked(token, snapshot, progress_interval),
         key,
     ))

@@ -22,10 +22,10 @@ const PIECE_BYTES: usize = 256 * 1024;
 /// A snapshot that is being sent: the state at one revision, and where in it the next piece begins.
 pub(crate) struct Snapshot {
     mesh: MeshState,
-    place: Place,
+    place: SnapshotCursor,
 }
 
-enum Place {
+enum SnapshotCursor {
     Clusters(Option<ClusterId>),
     Config,
     Peers(Option<PeerId>),
@@ -36,7 +36,7 @@ enum Place {
     End,
 }
 
-impl Place {
+impl SnapshotCursor {
     /// The beginning of the first kind from `KINDS[from]` on that is asked for.
     fn of(subject: &Subject, from: usize) -> Self {
         let wanted = KINDS.iter().skip(from).find(|kind| subject.kinds().contains(kind));
@@ -82,7 +82,7 @@ impl Piece {
 
 impl Snapshot {
     pub(crate) fn new(subject: &Subject, mesh: MeshState) -> Self {
-        let place = Place::of(subject, 0);
+        let place = SnapshotCursor::of(subject, 0);
         Self { mesh, place }
     }
 
@@ -97,7 +97,7 @@ impl Snapshot {
             ..Piece::default()
         };
         while !self.fill(subject, &mut piece) {}
-        let last = matches!(self.place, Place::End);
+        let last = matches!(self.place, SnapshotCursor::End);
         let position = self.position();
         let token = if last {
             subject.token(mesh, position)
@@ -121,56 +121,68 @@ impl Snapshot {
         let mesh = &self.mesh;
         // Where to go on within the kind, where the piece is full before its end.
         let (kind, rest) = match &self.place {
-            Place::Clusters(from) => {
+            SnapshotCursor::Clusters(from) => {
                 let mut all = mesh.clusters_after(from.as_ref());
                 let full = all.find(|found| piece.add(subject, &Record::Cluster(Arc::clone(found))));
-                (Kind::Cluster, full.map(|last| Place::Clusters(Some(last.id.clone()))))
+                (
+                    Kind::Cluster,
+                    full.map(|last| SnapshotCursor::Clusters(Some(last.id.clone()))),
+                )
             }
-            Place::Config => {
+            SnapshotCursor::Config => {
                 if let Some(config) = mesh.record(Kind::Config, Config::ID) {
                     piece.add(subject, &config);
                 }
                 (Kind::Config, None)
             }
-            Place::Peers(from) => {
+            SnapshotCursor::Peers(from) => {
                 let mut all = mesh.peers_after(from.as_ref());
                 let full = all.find(|found| piece.add(subject, &Record::Peer(Arc::clone(found))));
-                (Kind::Peer, full.map(|last| Place::Peers(Some(last.id.clone()))))
+                (
+                    Kind::Peer,
+                    full.map(|last| SnapshotCursor::Peers(Some(last.id.clone()))),
+                )
             }
-            Place::Operations(from) => {
+            SnapshotCursor::Operations(from) => {
                 let mut all = mesh.operations_before(from.as_ref());
                 let full = all.find(|found| piece.add(subject, &Record::Operation(Arc::clone(found))));
                 (
                     Kind::Operation,
-                    full.map(|last| Place::Operations(Some(last.id.clone()))),
+                    full.map(|last| SnapshotCursor::Operations(Some(last.id.clone()))),
                 )
             }
-            Place::Approvals(from) => {
+            SnapshotCursor::Approvals(from) => {
                 let mut all = mesh.approvals_before(from.as_ref());
                 let full = all.find(|found| piece.add(subject, &Record::Approval(Arc::clone(found))));
-                (Kind::Approval, full.map(|last| Place::Approvals(Some(last.id.clone()))))
+                (
+                    Kind::Approval,
+                    full.map(|last| SnapshotCursor::Approvals(Some(last.id.clone()))),
+                )
             }
-            Place::Namespaces(from) => {
+            SnapshotCursor::Namespaces(from) => {
                 let mut all = mesh.namespaces_after(from.as_ref());
                 let full = all.find(|found| piece.add(subject, &Record::Namespace(Arc::clone(found))));
                 (
                     Kind::Namespace,
-                    full.map(|last| Place::Namespaces(Some(last.id.clone()))),
+                    full.map(|last| SnapshotCursor::Namespaces(Some(last.id.clone()))),
                 )
             }
-            Place::Shards(from) => {
+            SnapshotCursor::Shards(from) => {
                 let mut all = mesh.shards_after(from.as_ref());
                 let full = all.find(|found| piece.add(subject, &Record::Shard(Arc::clone(found))));
-                (Kind::Shard, full.map(|last| Place::Shards(Some(last.id.clone()))))
+                (
+                    Kind::Shard,
+                    full.map(|last| SnapshotCursor::Shards(Some(last.id.clone()))),
+                )
             }
-            Place::End => return true,
+            SnapshotCursor::End => return true,
         };
         let full = rest.is_some();
         let next = KINDS
             .iter()
             .position(|known| *known == kind)
             .map_or(KINDS.len(), |at| at + 1);
-        self.place = rest.unwrap_or_else(|| Place::of(subject, next));
+        self.place = rest.unwrap_or_else(|| SnapshotCursor::of(subject, next));
         full
     }
 }

@@ -9,9 +9,12 @@ use super::{
     request::{self, asked, decode},
 };
 use crate::{
-    Error, convert,
-    cursor::{Cursor, Filter},
-    filter,
+    Error,
+    read::{
+        cursor::{Cursor, Filter},
+        filter,
+    },
+    wire::convert,
 };
 
 /// The kinds of record that the contract has, in the order of a snapshot.
@@ -25,9 +28,9 @@ pub(crate) const KINDS: &[Kind] = &[
     Kind::Shard,
 ];
 
-/// What the caller asks of any watch.
+/// Options that every watch request has.
 #[derive(Debug)]
-pub(crate) struct Asked {
+pub(crate) struct WatchOptions {
     pub(crate) token: String,
     pub(crate) snapshot: bool,
     pub(crate) progress: Option<ProtoDuration>,
@@ -41,11 +44,11 @@ pub(crate) struct Subject {
     pub(crate) key: Vec<String>,
     /// What its tokens are good for.
     pub(crate) filter: Filter,
-    selects: Selects,
+    selects: Selection,
 }
 
 #[derive(Debug)]
-pub(super) enum Selects {
+pub(super) enum Selection {
     /// Records of these kinds that all of the rest selects.
     Records { kinds: Vec<Kind>, filters: Box<Filters> },
     /// Entries of the audit trail.
@@ -67,8 +70,8 @@ pub(super) struct Filters {
 }
 
 /// What a request asks to be selected of records of some kinds.
-pub(super) fn records(kinds: &[Kind], filters: Filters) -> Selects {
-    Selects::Records {
+pub(super) fn records(kinds: &[Kind], filters: Filters) -> Selection {
+    Selection::Records {
         kinds: kinds.to_vec(),
         filters: filters.into(),
     }
@@ -79,7 +82,7 @@ impl Subject {
     ///
     /// # Errors
     /// `invalid_argument`.
-    pub(crate) fn read(method: &'static Method, message: &[u8], level: u32) -> Result<(Self, Asked), Error> {
+    pub(crate) fn read(method: &'static Method, message: &[u8], level: u32) -> Result<(Self, WatchOptions), Error> {
         let (selects, asked, key) = match method.name.as_str() {
             "Watch" => request::all(decode(message)?, level)?,
             "WatchPeers" => request::peers(decode(message)?, level)?,
@@ -122,20 +125,20 @@ impl Subject {
 
     /// Whether the watch is about the audit trail.
     pub(crate) fn is_audit(&self) -> bool {
-        matches!(self.selects, Selects::Trail { .. })
+        matches!(self.selects, Selection::Trail { .. })
     }
 
     /// The kinds of record that a snapshot has to look through.
     pub(crate) fn kinds(&self) -> &[Kind] {
         match &self.selects {
-            Selects::Records { kinds, .. } => kinds,
-            Selects::Trail { .. } => &[],
+            Selection::Records { kinds, .. } => kinds,
+            Selection::Trail { .. } => &[],
         }
     }
 
     /// Whether a record is one of those watched.
     pub(crate) fn selects(&self, record: &Record) -> bool {
-        let Selects::Records { kinds, filters } = &self.selects else {
+        let Selection::Records { kinds, filters } = &self.selects else {
             return false;
         };
         let Filters {
@@ -174,7 +177,7 @@ impl Subject {
         let position = recorded.unit.position;
         let revision = position.revision.0;
         let bytes = match &self.selects {
-            Selects::Records { .. } => {
+            Selection::Records { .. } => {
                 let changes: Vec<_> = recorded
                     .unit
                     .changes()
@@ -191,7 +194,7 @@ impl Subject {
                     revision,
                 })
             }
-            Selects::Trail { trail, canonical } => {
+            Selection::Trail { trail, canonical } => {
                 if !trail.selects(recorded) {
                     return None;
                 }

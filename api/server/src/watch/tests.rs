@@ -14,7 +14,7 @@ use statemachine::{
 use tokio::time::Instant;
 
 use super::{
-    feed::{Budget, Feed, Next},
+    feed::{Budget, Feed, FeedPoll},
     frames::{Event, Wire},
     subject::Subject,
 };
@@ -158,7 +158,7 @@ fn push(feed: &Feed, revision: u64) {
     feed.push(&applied(revision, change), Hash::default());
 }
 
-fn next(feed: &Feed, key: usize, breaks: u64, revision: u64) -> Next {
+fn next(feed: &Feed, key: usize, breaks: u64, revision: u64) -> FeedPoll {
     let due = Instant::now() + Duration::from_secs(60);
     feed.next(key, breaks, at(revision), due, &Context::from_waker(Waker::noop()))
 }
@@ -172,20 +172,20 @@ async fn a_feed_keeps_what_somebody_still_needs() {
     }
     for revision in 1..4 {
         let found = next(&feed, quick, breaks, revision);
-        assert!(matches!(found, Next::Event(event, _) if event.position == at(revision + 1)));
+        assert!(matches!(found, FeedPoll::Event(event, _) if event.position == at(revision + 1)));
     }
-    assert!(matches!(next(&feed, quick, breaks, 4), Next::Idle(head) if head == at(4)));
+    assert!(matches!(next(&feed, quick, breaks, 4), FeedPoll::Idle(head) if head == at(4)));
     assert_eq!(feed.tick(Instant::now(), false), Some(3));
-    assert!(matches!(next(&feed, slow, breaks, 1), Next::Event(event, 3) if event.position == at(2)));
+    assert!(matches!(next(&feed, slow, breaks, 1), FeedPoll::Event(event, 3) if event.position == at(2)));
     feed.leave(slow);
     feed.tick(Instant::now(), false);
     // Gone: nobody who is here needs it. Who comes later reads history.
     let (late, breaks) = feed.enter(Revision(1));
-    assert!(matches!(next(&feed, late, breaks, 1), Next::Behind));
-    assert!(matches!(next(&feed, late, breaks, 4), Next::Idle(_)));
+    assert!(matches!(next(&feed, late, breaks, 1), FeedPoll::Behind));
+    assert!(matches!(next(&feed, late, breaks, 4), FeedPoll::Idle(_)));
     // Who is ahead of the feed, having read history, gets nothing twice.
     push(&feed, 5);
-    assert!(matches!(next(&feed, late, breaks, 5), Next::Idle(_)));
+    assert!(matches!(next(&feed, late, breaks, 5), FeedPoll::Idle(_)));
 }
 
 #[tokio::test]
@@ -194,8 +194,8 @@ async fn what_is_over_the_budget_is_read_from_history() {
     let (key, breaks) = feed.enter(Revision(1));
     push(&feed, 2);
     push(&feed, 3);
-    assert!(matches!(next(&feed, key, breaks, 1), Next::Behind));
-    assert!(matches!(next(&feed, key, breaks, 2), Next::Event(event, 1) if event.position == at(3)));
+    assert!(matches!(next(&feed, key, breaks, 1), FeedPoll::Behind));
+    assert!(matches!(next(&feed, key, breaks, 2), FeedPoll::Event(event, 1) if event.position == at(3)));
 }
 
 #[tokio::test]
@@ -206,9 +206,12 @@ async fn a_leap_sends_everybody_to_history() {
     feed.leap(at(9));
     // Also who is behind nothing by number: the line may be another one.
     for revision in [1, 9, 12] {
-        assert!(matches!(next(&feed, key, breaks, revision), Next::Behind), "{revision}");
+        assert!(
+            matches!(next(&feed, key, breaks, revision), FeedPoll::Behind),
+            "{revision}"
+        );
     }
-    assert!(matches!(next(&feed, key, feed.breaks(), 9), Next::Idle(_)));
+    assert!(matches!(next(&feed, key, feed.breaks(), 9), FeedPoll::Idle(_)));
 }
 
 #[test]
@@ -216,7 +219,7 @@ fn progress_names_where_to_go_on() {
     let feed = feed(1 << 20);
     let message = decoded(&feed.progress(at(1)), &feed.subject);
     assert_eq!(message.revision, 1);
-    let cursor = crate::cursor::Cursor::decode(&message.token, &mesh(), feed.subject.filter).unwrap();
+    let cursor = crate::read::cursor::Cursor::decode(&message.token, &mesh(), feed.subject.filter).unwrap();
     assert_eq!(cursor.position, at(1));
 }
 

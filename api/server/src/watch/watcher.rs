@@ -19,41 +19,42 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use super::{
-    feed::{Feed, Next},
+    feed::{Feed, FeedPoll},
     frames::{Event, Wire},
-    replay::{self, Past},
+    hub::Hub,
+    replay::{self, HistoryBatch},
     snapshot::Snapshot,
 };
 use crate::{
     Error,
     auth::Proof,
-    context::Call,
+    call::Call,
     core::Core,
-    metrics::{Counted, WatchEndLabels},
+    limits::permits::Permit,
     rest,
-    shares::Place,
+    telemetry::metrics::{GaugeGuard, WatchEndLabels},
 };
 
-/// What HTTP is handed when it asks for more.
-type Handed = Poll<Option<Result<Frame<Bytes>, Status>>>;
+/// Result of polling the body of a watch.
+type FramePoll = Poll<Option<Result<Frame<Bytes>, Status>>>;
 
 /// How often reading on may bring nothing before something is wrong.
 const EMPTY_MAX: u32 = 3;
 
-/// Who watches, how, and for how long.
-pub(crate) struct Caller {
+/// The client of a watch, with its wire format, deadline and permit.
+pub(crate) struct Subscriber {
     pub(crate) call: Arc<Call>,
     pub(crate) address: SocketAddr,
     pub(crate) wire: Wire,
     /// How often there is a progress message at least.
     pub(crate) interval: Duration,
     pub(crate) ends: Instant,
-    pub(crate) _place: Place,
-    pub(crate) _counted: Counted,
+    pub(crate) _permit: Permit,
+    pub(crate) _counted: GaugeGuard,
 }
 
-/// Where a watch begins.
-pub(crate) struct Beginning {
+/// The position and first messages of a watch.
+pub(crate) struct WatchStart {
     pub(crate) at: Position,
     pub(crate) begun: Event,
     pub(crate) snapshot: Option<Snapshot>,
@@ -64,8 +65,9 @@ pub(crate) struct Beginning {
 /// A watch.
 pub(crate) struct Watcher {
     core: Arc<Core>,
+    hub: Arc<Hub>,
     feed: Arc<Feed>,
-    caller: Caller,
+    caller: Subscriber,
     /// Its place in the feed, and how often the feed has left its line as far as this watch has seen.
     key: usize,
     breaks: u64,
@@ -91,15 +93,21 @@ enum Stage {
     Begun(Box<(Event, Option<Snapshot>)>),
     Snapshot(Box<Snapshot>),
     /// Reading history.
-    Reading(BoxFuture<'static, Result<Past, Error>>),
+    Reading(BoxFuture<'static, Result<HistoryBatch, Error>>),
     /// What was read of it.
-    Past(VecDeque<Arc<Event>>, Position),
+    HistoryBatch(VecDeque<Arc<Event>>, Position),
     Live,
 }
 
 impl Watcher {
-    pub(crate) fn new(core: Arc<Core>, feed: Arc<Feed>, caller: Caller, beginning: Beginning) -> Self {
-        let Beginning {
+    pub(crate) fn new(
+        core: Arc<Core>,
+        hub: Arc<Hub>,
+        feed: Arc<Feed>,
+        caller: Subscriber,
+        beginning: WatchStart,
+    ) -> Self {
+        let WatchStart {
             at,
             begun,
             snapshot,
@@ -111,6 +119,7 @@ impl Watcher {
             standing.map(|standing| -> BoxFuture<'static, ()> { Box::pin(async move { standing.withdrawn().await }) });
         Self {
             core,
+            hub,
             feed,
             caller,
             key,
@@ -205,7 +214,7 @@ impl Watcher {
         due
     }
 
-    fn hand(&mut self, event: &Event, now: Instant) -> Handed {
+    fn hand(&mut self, event: &Event, now: Instant) -> FramePoll {
         let bytes = event.on(self.caller.wire, &self.feed.subject.method.output);
         self.handed = Some(now);
         self.progress_at = now + self.caller.interval;
@@ -213,14 +222,14 @@ impl Watcher {
     }
 
     /// Hands out what happened at a revision.
-    fn happened(&mut self, event: &Event, now: Instant) -> Handed {
+    fn happened(&mut self, event: &Event, now: Instant) -> FramePoll {
         self.at = event.position;
         self.messages += 1;
         self.feed.sent.inc();
         self.hand(event, now)
     }
 
-    fn poll_next(&mut self, now: Instant, cx: &mut Context<'_>) -> Result<Handed, Error> {
+    fn poll_next(&mut self, now: Instant, cx: &mut Context<'_>) -> Result<FramePoll, Error> {
         loop {
             let due = self.due(now);
             match &mut self.stage {
@@ -235,19 +244,19 @@ impl Watcher {
                 }
                 Stage::Reading(read) => match read.as_mut().poll(cx) {
                     Poll::Ready(past) => {
-                        let Past { events, upto } = past?;
+                        let HistoryBatch { events, upto } = past?;
                         self.empty = if upto == self.at { self.empty + 1 } else { 0 };
                         if self.empty > EMPTY_MAX {
                             return Err(Error::internal("history does not go on where it should"));
                         }
-                        self.stage = Stage::Past(events, upto);
+                        self.stage = Stage::HistoryBatch(events, upto);
                     }
                     Poll::Pending => {
                         self.feed.wait(self.key, due, cx);
                         return Ok(Poll::Pending);
                     }
                 },
-                Stage::Past(events, upto) => {
+                Stage::HistoryBatch(events, upto) => {
                     if let Some(event) = events.pop_front() {
                         return Ok(self.happened(&event, now));
                     }
@@ -260,18 +269,18 @@ impl Watcher {
                     }
                 }
                 Stage::Live => match self.feed.next(self.key, self.breaks, self.at, due, cx) {
-                    Next::Event(event, lag) => {
+                    FeedPoll::Event(event, lag) => {
                         self.keeps_up(lag)?;
                         return Ok(self.happened(&event, now));
                     }
-                    Next::Behind => {
+                    FeedPoll::Behind => {
                         self.keeps_up(self.feed.lag(self.at.revision))?;
                         self.breaks = self.feed.breaks();
-                        let (core, feed) = (Arc::clone(&self.core), Arc::clone(&self.feed));
+                        let (core, hub, feed) = (Arc::clone(&self.core), Arc::clone(&self.hub), Arc::clone(&self.feed));
                         let request_id = self.caller.call.request_id.clone();
-                        self.stage = Stage::Reading(Box::pin(replay::past(core, feed, self.at, request_id)));
+                        self.stage = Stage::Reading(Box::pin(replay::past(core, hub, feed, self.at, request_id)));
                     }
-                    Next::Idle(head) => {
+                    FeedPoll::Idle(head) => {
                         self.live = true;
                         if head.revision > self.at.revision {
                             self.at = head;
@@ -287,7 +296,7 @@ impl Watcher {
         }
     }
 
-    fn begin(&mut self, now: Instant) -> Handed {
+    fn begin(&mut self, now: Instant) -> FramePoll {
         let Stage::Begun(beginning) = std::mem::replace(&mut self.stage, Stage::Live) else {
             return Poll::Ready(None);
         };
@@ -336,7 +345,7 @@ impl Body for Watcher {
     type Data = Bytes;
     type Error = Status;
 
-    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Handed {
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> FramePoll {
         let this = self.get_mut();
         if this.over.is_some() {
             return Poll::Ready(None);

@@ -15,13 +15,13 @@ use tonic::Response;
 use super::{asked_about, bounded, namespace_id, revision};
 use crate::{
     Error,
-    history::{self, Wanted},
-    services::{Api, Received},
+    read::history::{self, ReadCancellation},
+    services::{Api, ServiceRequest},
 };
 
 /// A namespace's or all namespaces' shards at two revisions.
 #[derive(Default)]
-struct Compared {
+struct ShardComparison {
     changes: Vec<v1::ShardChange>,
     loads: BTreeMap<PeerId, v1::ShardLoad>,
     shards: u32,
@@ -31,7 +31,7 @@ struct Compared {
 impl Api {
     pub(super) async fn shards_diff(
         &self,
-        received: Received<v1::DiffShardsRequest>,
+        received: ServiceRequest<v1::DiffShardsRequest>,
     ) -> Result<Response<v1::DiffShardsResponse>, Error> {
         let v1::DiffShardsRequest {
             namespace,
@@ -52,10 +52,10 @@ impl Api {
             let why = format!("revision {from} is after {to}: name the earlier one first");
             return Err(Error::invalid("fromRevision", why));
         }
-        let read = move |wanted: &Wanted| {
-            let after = history::as_of(&view, to, wanted)?;
-            let before = history::rewound(&view, after.clone(), from, wanted)?;
-            compare(&before, &after, namespace.as_ref(), wanted)
+        let read = move |cancellation: &ReadCancellation| {
+            let after = history::as_of(&view, to, cancellation)?;
+            let before = history::rewound(&view, after.clone(), from, cancellation)?;
+            compare(&before, &after, namespace.as_ref(), cancellation)
         };
         let call = &received.call;
         let found = self.core.history.read(&call.request_id, call.deadline, read).await?;
@@ -79,8 +79,8 @@ fn compare(
     before: &MeshState,
     after: &MeshState,
     namespace: Option<&NamespaceId>,
-    wanted: &Wanted,
-) -> Result<Compared, Error> {
+    cancellation: &ReadCancellation,
+) -> Result<ShardComparison, Error> {
     let mut namespaces = asked_about(before, namespace);
     namespaces.extend(asked_about(after, namespace));
     namespaces.sort();
@@ -91,9 +91,9 @@ fn compare(
     {
         return Err(Error::not_found("namespace", id.as_str()));
     }
-    let mut compared = Compared::default();
+    let mut compared = ShardComparison::default();
     for id in &namespaces {
-        if wanted.is_over() {
+        if cancellation.is_over() {
             return Err(history::late());
         }
         compared.add(before, after, id);
@@ -101,7 +101,7 @@ fn compare(
     Ok(compared)
 }
 
-impl Compared {
+impl ShardComparison {
     fn add(&mut self, before: &MeshState, after: &MeshState, id: &NamespaceId) {
         for shard in before.shards_of(id) {
             shard.owner.iter().for_each(|peer| self.load(peer).owned_before += 1);

@@ -9,17 +9,16 @@ use tonic::Response;
 
 use super::{missing, shard_id};
 use crate::{
-    Error, convert,
-    cursor::Filter,
-    history::Wanted,
-    listing::Page,
-    services::{Api, Received},
+    Error,
+    read::{cursor::Filter, history::ReadCancellation, paging::Page},
+    services::{Api, ServiceRequest},
+    wire::convert,
 };
 
 impl Api {
     pub(super) async fn shard_history_page(
         &self,
-        received: Received<v1::ListShardHistoryRequest>,
+        received: ServiceRequest<v1::ListShardHistoryRequest>,
     ) -> Result<Response<v1::ListShardHistoryResponse>, Error> {
         let v1::ListShardHistoryRequest {
             namespace,
@@ -31,7 +30,7 @@ impl Api {
         let id = shard.to_string();
         let view = self.view(&received).await?;
         let page = Page::begin(
-            &self.core,
+            &self.core.pager,
             view,
             *limit,
             cursor,
@@ -45,11 +44,11 @@ impl Api {
             ),
         };
         let (view, most) = (page.view.clone(), page.limit.saturating_add(1));
-        let read = move |wanted: &Wanted| {
+        let read = move |cancellation: &ReadCancellation| {
             let mut entries = Vec::new();
             for revision in view.changes_before(Kind::Shard, &id, below, most)? {
-                if wanted.is_over() {
-                    return Err(crate::history::late());
+                if cancellation.is_over() {
+                    return Err(crate::read::history::late());
                 }
                 entries.extend(view.unit(revision)?.as_deref().and_then(|unit| entry(unit, &id)));
             }
@@ -65,7 +64,9 @@ impl Api {
         if found.is_empty() && page.after.is_none() && mesh.shard(&shard).is_none() {
             return Err(missing(mesh, &shard));
         }
-        let (items, next_cursor) = page.fill(&self.core, None, found.into_iter(), |last| last.revision.to_string());
+        let (items, next_cursor) = page.fill(&self.core.pager, None, found.into_iter(), |last| {
+            last.revision.to_string()
+        });
         let answer = v1::ListShardHistoryResponse {
             items,
             next_cursor,

@@ -20,15 +20,14 @@ use tonic::Response;
 
 use super::{
     namespace_id,
-    pages::{Kept, stands_for},
+    pages::{CachedPage, stands_for},
 };
 use crate::{
-    Error, convert,
-    cursor::Filter,
-    listing::Page,
-    made::Made,
-    metrics::PageLabels,
-    services::{Api, Received, namespaces::existing},
+    Error,
+    read::{cursor::Filter, paging::Page},
+    services::{Api, ServiceRequest, namespaces::existing},
+    telemetry::metrics::PageLabels,
+    wire::{convert, encoded::EncodedResponse},
 };
 
 /// Where more than one in so many peers is asked for, walking over all shards finds a page sooner than their lists do.
@@ -116,20 +115,26 @@ impl Query {
 impl Api {
     pub(super) async fn list_shards_page(
         &self,
-        received: Received<v1::ListShardsRequest>,
+        received: ServiceRequest<v1::ListShardsRequest>,
     ) -> Result<Response<v1::ListShardsResponse>, Error> {
         let request = &received.message;
         let view = self.view(&received).await?;
         let query = Query::of(request, view.state().mesh.feature_level())?;
-        let page = Page::begin(&self.core, view, request.limit, &request.cursor, Query::filter(request))?;
+        let page = Page::begin(
+            &self.core.pager,
+            view,
+            request.limit,
+            &request.cursor,
+            Query::filter(request),
+        )?;
         let before = self.pages.get(&page.question());
         if let Some(before) = before.as_ref().filter(|before| before.position == page.position) {
             self.count("kept");
-            return Ok(self.made(&page, Arc::clone(&before.made)));
+            return Ok(self.encoded_page(&page, Arc::clone(&before.encoded)));
         }
         let after = page.after.as_deref().map(str::parse::<ShardId>).transpose();
         let after = after.map_err(|_| Error::invalid("cursor", "is not one of ours"))?;
-        let mesh = page.mesh(&self.core, &received.call).await?;
+        let mesh = page.mesh(&self.core.pager, &received.call).await?;
         let found = found(&mesh, &query, after.as_ref(), page.limit.saturating_add(1))?;
         let epoch = mesh.epoch();
         let shown = stands_for(&found, epoch);
@@ -140,30 +145,30 @@ impl Api {
             Some(before) => (before.items(), before.last.clone()),
             None => {
                 let last;
-                (anew, last) = encoded(&page, &found, epoch);
+                (anew, last) = encode_items(&page, &found, epoch);
                 (&*anew, last)
             }
         };
         let rest = v1::ListShardsResponse {
             items: Vec::new(),
             next_cursor: match &last {
-                Some(last) => page.next(&self.core, Some(&mesh), last.clone()),
+                Some(last) => page.next(&self.core.pager, Some(&mesh), last.clone()),
                 None => String::new(),
             },
             revision: page.revision().0,
             epoch: epoch.0,
             version_vector: convert::version_vector(&mesh),
         };
-        let made = Made::new(&[items, &rest.to_wire()])?;
-        self.pages.put(Arc::new(Kept {
+        let encoded = EncodedResponse::new(&[items, &rest.to_wire()])?;
+        self.pages.put(Arc::new(CachedPage {
             question: page.question(),
             position: page.position,
             shown,
             last,
             items: items.len(),
-            made: Arc::clone(&made),
+            encoded: Arc::clone(&encoded),
         }));
-        Ok(self.made(&page, made))
+        Ok(self.encoded_page(&page, encoded))
     }
 
     fn count(&self, made: &'static str) {
@@ -172,15 +177,15 @@ impl Api {
     }
 
     /// A page that is sent as it was made.
-    fn made(&self, page: &Page, made: Arc<Made>) -> Response<v1::ListShardsResponse> {
+    fn encoded_page(&self, page: &Page, encoded: Arc<EncodedResponse>) -> Response<v1::ListShardsResponse> {
         let mut response = self.page(page, v1::ListShardsResponse::default());
-        response.extensions_mut().insert(made);
+        response.extensions_mut().insert(encoded);
         response
     }
 }
 
 /// The items of a page as they are sent, in a message that has nothing else; and the last of them where there are more.
-fn encoded(page: &Page, found: &[Arc<Shard>], epoch: Epoch) -> (Bytes, Option<String>) {
+fn encode_items(page: &Page, found: &[Arc<Shard>], epoch: Epoch) -> (Bytes, Option<String>) {
     let shards = found.iter().map(|shard| convert::shard_in(shard, epoch));
     let (items, last) = page.fit(shards, |last| format!("{}/{}", last.namespace, last.shard));
     let items = v1::ListShardsResponse {

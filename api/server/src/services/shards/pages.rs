@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use statemachine::{Epoch, Hash, Position, audit, record::Shard};
 use tokio::time::Instant;
 
-use crate::{listing::Question, made::Made};
+use crate::{read::paging::PageQuery, wire::encoded::EncodedResponse};
 
 /// The most pages that are kept, however small they are.
 const PAGES_MAX: usize = 256;
@@ -17,14 +17,14 @@ const PAGES_MAX: usize = 256;
 const KEEP: Duration = Duration::from_secs(60);
 
 /// Pages, what was asked for last at the end.
-pub(crate) struct Pages {
-    kept: Mutex<VecDeque<(Instant, Arc<Kept>)>>,
+pub(crate) struct PageCache {
+    kept: Mutex<VecDeque<(Instant, Arc<CachedPage>)>>,
     bytes_max: usize,
 }
 
 /// One page.
-pub(crate) struct Kept {
-    pub(crate) question: Question,
+pub(crate) struct CachedPage {
+    pub(crate) question: PageQuery,
     pub(crate) position: Position,
     /// What stands for its items: see [`stands_for`].
     pub(crate) shown: Hash,
@@ -33,13 +33,13 @@ pub(crate) struct Kept {
     /// How many bytes of the message are its items, which come first.
     pub(crate) items: usize,
     /// As it is sent.
-    pub(crate) made: Arc<Made>,
+    pub(crate) encoded: Arc<EncodedResponse>,
 }
 
-impl Kept {
+impl CachedPage {
     /// Its items as they are sent.
     pub(crate) fn items(&self) -> &[u8] {
-        self.made.message().get(..self.items).unwrap_or_default()
+        self.encoded.message().get(..self.items).unwrap_or_default()
     }
 }
 
@@ -59,7 +59,7 @@ pub(crate) fn stands_for(found: &[Arc<Shard>], epoch: Epoch) -> Hash {
     audit::request_hash(&[&all])
 }
 
-impl Pages {
+impl PageCache {
     pub(crate) fn new(bytes_max: usize) -> Self {
         Self {
             kept: Mutex::default(),
@@ -68,7 +68,7 @@ impl Pages {
     }
 
     /// The page that answered this question last.
-    pub(crate) fn get(&self, question: &Question) -> Option<Arc<Kept>> {
+    pub(crate) fn get(&self, question: &PageQuery) -> Option<Arc<CachedPage>> {
         let mut kept = self.kept.lock();
         // Before it is looked for: documents were made of pages after they were put here, and time has passed.
         self.trim(&mut kept);
@@ -80,7 +80,7 @@ impl Pages {
     }
 
     /// Keeps a page, in the place of the one that answered its question before.
-    pub(crate) fn put(&self, page: Arc<Kept>) {
+    pub(crate) fn put(&self, page: Arc<CachedPage>) {
         let mut kept = self.kept.lock();
         kept.retain(|(_, other)| other.question != page.question);
         kept.push_back((Instant::now() + KEEP, page));
@@ -88,13 +88,13 @@ impl Pages {
     }
 
     /// Forgets what is too old, then what was not asked for longest, until the rest has room.
-    fn trim(&self, kept: &mut VecDeque<(Instant, Arc<Kept>)>) {
+    fn trim(&self, kept: &mut VecDeque<(Instant, Arc<CachedPage>)>) {
         let now = Instant::now();
         kept.retain(|(until, _)| *until > now);
-        let mut bytes: usize = kept.iter().map(|(_, page)| page.made.bytes()).sum();
+        let mut bytes: usize = kept.iter().map(|(_, page)| page.encoded.bytes()).sum();
         while bytes > self.bytes_max || kept.len() > PAGES_MAX {
             let Some((_, first)) = kept.pop_front() else { break };
-            bytes = bytes.saturating_sub(first.made.bytes());
+            bytes = bytes.saturating_sub(first.encoded.bytes());
         }
     }
 }
@@ -102,12 +102,12 @@ impl Pages {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cursor::Filter;
+    use crate::read::cursor::Filter;
     use statemachine::{Revision, TimelineId};
 
     /// A page of one namespace, with a message of so many bytes.
-    fn page(namespace: &str, bytes: usize) -> Arc<Kept> {
-        Arc::new(Kept {
+    fn page(namespace: &str, bytes: usize) -> Arc<CachedPage> {
+        Arc::new(CachedPage {
             question: question(namespace),
             position: Position {
                 timeline: TimelineId(1),
@@ -116,12 +116,12 @@ mod tests {
             shown: stands_for(&[], Epoch(1)),
             last: None,
             items: 0,
-            made: Made::new(&[&vec![0; bytes]]).unwrap(),
+            encoded: EncodedResponse::new(&[&vec![0; bytes]]).unwrap(),
         })
     }
 
-    fn question(namespace: &str) -> Question {
-        Question {
+    fn question(namespace: &str) -> PageQuery {
+        PageQuery {
             filter: Filter::new("ListShards", &[namespace]),
             after: None,
             limit: 1_000,
@@ -130,7 +130,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn pages_are_bounded_in_memory_and_time() {
-        let pages = Pages::new(1_000);
+        let pages = PageCache::new(1_000);
         let kept = |name: &str| pages.get(&question(name)).is_some();
         pages.put(page("a", 400));
         pages.put(page("b", 400));
@@ -144,7 +144,7 @@ mod tests {
         // A document counts as soon as there is one.
         pages.put(page("e", 400));
         pages.put(page("f", 400));
-        let text = pages.get(&question("f")).unwrap().made.text(|| Ok(vec![b'x'; 500]));
+        let text = pages.get(&question("f")).unwrap().encoded.text(|| Ok(vec![b'x'; 500]));
         assert_eq!(text.unwrap().len(), 500);
         assert_eq!(["e", "f"].map(kept), [false, true]);
         tokio::time::advance(KEEP).await;
@@ -153,11 +153,11 @@ mod tests {
 
     #[test]
     fn a_page_that_answers_again_takes_the_place_of_the_one_before() {
-        let pages = Pages::new(1_000);
+        let pages = PageCache::new(1_000);
         for bytes in [100, 200] {
             pages.put(page("a", bytes));
         }
         assert_eq!(pages.kept.lock().len(), 1);
-        assert_eq!(pages.get(&question("a")).unwrap().made.message().len(), 200);
+        assert_eq!(pages.get(&question("a")).unwrap().encoded.message().len(), 200);
     }
 }

@@ -21,14 +21,14 @@ use tonic::Response;
 use super::{asked_about, bounded, namespace_id};
 use crate::{
     Error,
-    context::Call,
-    convert,
-    history::Wanted,
+    call::Call,
+    limits::permits::QuotaPermit,
+    read::history::ReadCancellation,
     services::{
-        Api, Received, length_ms,
+        Api, ServiceRequest, length_ms,
         namespaces::{existing, strategy},
     },
-    shares::Share,
+    wire::convert,
 };
 
 /// How long a move takes where nothing is said.
@@ -39,14 +39,14 @@ const MOVE_TIMES_MS: RangeInclusive<u64> = 1..=86_400_000;
 const NAMED_MAX: usize = 10_000;
 
 /// A request that has been taken apart.
-struct Asked {
+struct SimulationRequest {
     namespace: Option<NamespaceId>,
     scenario: simulate::Scenario,
     moved_permille_max: Option<u32>,
     move_time_ms: u64,
 }
 
-impl Asked {
+impl SimulationRequest {
     fn of(message: v1::SimulateShardsRequest) -> Result<Self, Error> {
         if message.nodes.len() + message.without.len() + message.without_zones.len() > NAMED_MAX {
             let why = format!("a simulation names at most {NAMED_MAX} peers and zones");
@@ -97,9 +97,9 @@ pub(in crate::services) fn check_ceiling(moved_permille_max: Option<u32>) -> Res
     }
 }
 
-/// What comes of a scenario, over all namespaces that it is about.
+/// Result of a scenario, summed over its namespaces.
 #[derive(Default)]
-struct Played {
+struct ScenarioResult {
     changes: Vec<v1::ShardChange>,
     loads: BTreeMap<PeerId, v1::ShardLoad>,
     shards: u32,
@@ -119,9 +119,9 @@ struct Played {
     move_ms_max: u64,
 }
 
-/// A place among the simulations of this node, and of the caller's share of them.
-struct Simulating {
-    _share: Share<String>,
+/// Permit for one simulation, within the node's limit and the caller's quota.
+struct SimulationPermit {
+    _share: QuotaPermit<String>,
     _place: OwnedSemaphorePermit,
 }
 
@@ -140,13 +140,13 @@ impl Api {
     pub(in crate::services) async fn worked_out<T: Send + 'static>(
         &self,
         call: &Call,
-        work: impl FnOnce(&Wanted) -> Result<T, Error> + Send + 'static,
+        work: impl FnOnce(&ReadCancellation) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         let place = self.simulation(call).await?;
-        let work = move |wanted: &Wanted| {
+        let work = move |cancellation: &ReadCancellation| {
             // Given back when it ends, whether or not anybody still waits for it.
             let _place = place;
-            work(wanted)
+            work(cancellation)
         };
         let done = self.core.history.read(&call.request_id, call.deadline, work).await;
         done.map_err(|error| match error.code() {
@@ -156,13 +156,13 @@ impl Api {
     }
 
     /// A place for what keeps a processor busy for long.
-    async fn simulation(&self, call: &Call) -> Result<Simulating, Error> {
+    async fn simulation(&self, call: &Call) -> Result<SimulationPermit, Error> {
         let share = self
             .simulated_for
             .take_of(&call.principal.subject, "simulations and reshapings", 1_000)?;
         let place = std::sync::Arc::clone(&self.simulations).acquire_owned();
         match tokio::time::timeout_at(call.deadline, place).await {
-            Ok(Ok(place)) => Ok(Simulating {
+            Ok(Ok(place)) => Ok(SimulationPermit {
                 _share: share,
                 _place: place,
             }),
@@ -172,14 +172,14 @@ impl Api {
 
     pub(super) async fn shards_simulated(
         &self,
-        received: Received<v1::SimulateShardsRequest>,
+        received: ServiceRequest<v1::SimulateShardsRequest>,
     ) -> Result<Response<v1::SimulateShardsResponse>, Error> {
-        let Received { call, headers, message } = received;
+        let ServiceRequest { call, headers, message } = received;
         // Large requests are made small before anything is waited for.
-        let asked = Asked::of(message)?;
+        let asked = SimulationRequest::of(message)?;
         let view = self.viewed(&headers, &call).await?;
         let revision = view.position().revision;
-        let play = move |wanted: &Wanted| play(&view.state().mesh, &asked, wanted);
+        let play = move |cancellation: &ReadCancellation| play(&view.state().mesh, &asked, cancellation);
         let answer = v1::SimulateShardsResponse {
             revision: revision.0,
             ..self.worked_out(&call, play).await?
@@ -188,21 +188,27 @@ impl Api {
     }
 }
 
-fn play(mesh: &MeshState, asked: &Asked, wanted: &Wanted) -> Result<v1::SimulateShardsResponse, Error> {
+fn play(
+    mesh: &MeshState,
+    asked: &SimulationRequest,
+    cancellation: &ReadCancellation,
+) -> Result<v1::SimulateShardsResponse, Error> {
     if let Some(id) = &asked.namespace {
         existing(mesh, id)?;
     }
-    let mut played = Played::default();
+    let mut played = ScenarioResult::default();
     let stage = simulate::Stage::new(mesh, &asked.scenario)?;
     for id in asked_about(mesh, asked.namespace.as_ref()) {
         let namespace = existing(mesh, &id)?;
-        let simulation = stage.play(mesh, namespace, &|| !wanted.is_over())?.ok_or_else(late)?;
+        let simulation = stage
+            .play(mesh, namespace, &|| !cancellation.is_over())?
+            .ok_or_else(late)?;
         played.add(mesh, namespace, &simulation, asked.moved_permille_max);
     }
     Ok(played.answer(mesh, asked))
 }
 
-impl Played {
+impl ScenarioResult {
     fn add(
         &mut self,
         mesh: &MeshState,
@@ -276,7 +282,7 @@ impl Played {
         }
     }
 
-    fn answer(self, mesh: &MeshState, asked: &Asked) -> v1::SimulateShardsResponse {
+    fn answer(self, mesh: &MeshState, asked: &SimulationRequest) -> v1::SimulateShardsResponse {
         let moved = u32::try_from(self.changes.len()).unwrap_or(u32::MAX);
         let permille = (u64::from(moved) * 1_000).div_ceil(u64::from(self.shards.max(1)));
         let settings = mesh.settings();

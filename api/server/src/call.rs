@@ -1,0 +1,55 @@
+//! The request context that the pipeline passes to services and watches.
+
+use std::sync::Arc;
+
+use proto::methods::Method;
+use raft::env::Standing;
+use tokio::time::Instant;
+
+use crate::{Error, auth::Principal};
+
+/// The context of an RPC as a service receives it, in the request's extensions.
+#[derive(Debug)]
+pub(crate) struct Call {
+    /// As in logs, traces and the audit trail.
+    pub(crate) request_id: String,
+    /// Who asks.
+    pub(crate) principal: Arc<Principal>,
+    /// Whether the certificate counts that the caller's connection began with, where it began with one.
+    pub(crate) standing: Option<Standing>,
+    /// `h3`, `h2` or `h1`, as the caller's own connection negotiated it.
+    pub(crate) transport: &'static str,
+    /// When the caller stops waiting.
+    pub(crate) deadline: Instant,
+    /// This node's wall clock when the request came in, ms since 1970.
+    pub(crate) received_wall_ms: u64,
+    /// The RPC.
+    pub(crate) method: &'static Method,
+}
+
+/// Sender and identity of a request, as the audit trail records them.
+#[derive(Clone, Copy)]
+pub(crate) struct AuditSource<'a> {
+    pub(crate) actor: &'a str,
+    pub(crate) request_id: &'a str,
+    pub(crate) transport: &'static str,
+}
+
+impl Call {
+    pub(crate) fn audit_source(&self) -> AuditSource<'_> {
+        AuditSource {
+            actor: &self.principal.subject,
+            request_id: &self.request_id,
+            transport: self.transport,
+        }
+    }
+
+    /// The call that a request belongs to.
+    ///
+    /// # Errors
+    /// A request that did not come through the pipeline, which only a fault of ours can bring about.
+    pub(crate) fn of<T>(request: &tonic::Request<T>) -> Result<Arc<Self>, tonic::Status> {
+        let found = request.extensions().get::<Arc<Self>>().cloned();
+        found.ok_or_else(|| Error::internal("a request without its context").into_status(""))
+    }
+}

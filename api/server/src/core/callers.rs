@@ -1,0 +1,99 @@
+//! Checks of callers against the replicated state, and the audit entries for refused callers.
+
+use std::{sync::Arc, time::Duration};
+
+use proto::methods::Scope;
+use raft::Consistency;
+use statemachine::{Hash, Refusal};
+use tokio::time::Instant;
+
+use super::Core;
+use crate::{
+    Error,
+    auth::{
+        NodeIdentity, Principal,
+        session::{self, Secret},
+    },
+    call::{AuditSource, Call},
+};
+
+/// The feature level from which on a forwarded request carries its caller's credential.
+const CREDENTIALS_LEVEL: u32 = 3;
+
+/// How long a node that does not know a session waits to hear whether there is one.
+const KNOWN_WITHIN: Duration = Duration::from_secs(2);
+
+impl Core {
+    /// The member that a connection comes from: a node of the current membership, learners included, that was not
+    /// removed and whose certificate counts and is over its current key.
+    pub(crate) fn member(&self, conn: &raft::env::ConnInfo, now_s: u64) -> Option<NodeIdentity> {
+        let identity = self.auth.node(conn, now_s)?;
+        let members = self.handle.status().members;
+        let member = members.iter().any(|member| member.node == identity.node);
+        let view = self.handle.view();
+        let cluster = &view.state().cluster;
+        let key = conn.identity.as_ref().and_then(|identity| identity.key);
+        let is_current = !cluster.is_removed(identity.node) && cluster.admits_key(identity.node, key);
+        (member && is_current).then_some(identity)
+    }
+
+    /// Returns true if every member sends the caller's credential with a request that it forwards, so that the leader checks
+    /// it.
+    pub(crate) fn checks_credentials(&self) -> bool {
+        self.handle.view().state().mesh.feature_level() >= CREDENTIALS_LEVEL
+    }
+
+    /// Returns the principal of a session. If this node does not know the session, it retries with a linearizable read.
+    ///
+    /// # Errors
+    /// `unauthenticated` or `credential_expired`; what a read answers where there is no quorum to ask.
+    pub(crate) async fn in_session(&self, secret: &Secret) -> Result<Arc<Principal>, Error> {
+        let id = secret.id();
+        let here = self.handle.view();
+        let session = match here.state().mesh.session(id) {
+            Some(session) => session.clone(),
+            None => {
+                // Made-up secrets cost a share of a round that readers make anyway, and only so many at once.
+                let _permit = self.permits.anonymous()?;
+                let asked = self
+                    .handle
+                    .read(Consistency::Linearizable, Instant::now() + KNOWN_WITHIN);
+                asked
+                    .await?
+                    .state()
+                    .mesh
+                    .session(id)
+                    .cloned()
+                    .ok_or_else(session::unknown)?
+            }
+        };
+        session::principal(&session, self.clock.wall_ms())
+    }
+
+    /// Returns false if the caller uses a session that has ended.
+    pub(crate) fn session_stands(&self, principal: &Principal) -> bool {
+        let Some(id) = &principal.session else { return true };
+        let view = self.handle.view();
+        Hash::parse(id).is_some_and(|id| view.state().mesh.session(id).is_some())
+    }
+
+    /// Checks that the caller holds `mesh.admin`, which forcing an action requires. A refusal is audited.
+    pub(crate) fn may_force(&self, call: &Call, action: &str, target: String) -> Result<(), Error> {
+        let allowed = call.principal.require(Scope::Admin);
+        allowed.inspect_err(|error| self.note_refusal(call.audit_source(), action, target, error))
+    }
+
+    /// Queues an audit entry for a request that was refused before it became a command.
+    pub(crate) fn note_refusal(&self, source: AuditSource<'_>, action: &str, target: String, error: &Error) {
+        self.refusals.note(Refusal {
+            actor: source.actor.to_owned(),
+            action: action.to_owned(),
+            target,
+            code: error.name().to_owned(),
+            request_id: source.request_id.to_owned(),
+            transport: source.transport.to_owned(),
+            node: self.handle.node(),
+            refused_wall_ms: self.clock.wall_ms(),
+        });
+    }
+}

@@ -1,0 +1,141 @@
+//! State and checks that the pipeline, the services and the watches share.
+
+mod callers;
+
+use std::sync::Arc;
+
+use http::{HeaderMap, HeaderValue};
+use proto::codes::Code;
+use raft::{env::Clock, error::Leader};
+use statemachine::{ClusterId, MeshId, Revision};
+use tokio::sync::{Semaphore, watch};
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    Authenticator, Config, Error,
+    error::endpoint,
+    limits::permits::PermitPools,
+    ports::{NodeFacts, Pause, Presence, Refusals},
+    read::{history::History, operation_hub::OperationHub, paging::Pager},
+    telemetry::metrics::{Metrics, Shared},
+    wire::headers,
+};
+
+/// State that all requests of one server share.
+pub(crate) struct Core {
+    pub(crate) cluster: ClusterId,
+    pub(crate) handle: raft::Handle,
+    pub(crate) status: watch::Receiver<raft::Status>,
+    pub(crate) auth: Arc<Authenticator>,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) refusals: Arc<dyn Refusals>,
+    pub(crate) facts: Arc<dyn NodeFacts>,
+    pub(crate) presence: Arc<dyn Presence>,
+    pub(crate) config: Config,
+    pub(crate) metrics: Metrics,
+    pub(crate) registry: Shared,
+    pub(crate) history: History,
+    pub(crate) pager: Pager,
+    pub(crate) operations: Arc<OperationHub>,
+    pub(crate) permits: PermitPools,
+    /// One permit for each backup that may be read.
+    pub(crate) backups: Arc<Semaphore>,
+    /// Cancelled when the server begins to stop: nothing new begins, and what has no end is ended.
+    pub(crate) stop: CancellationToken,
+    /// Cancelled when what is still under way has to be answered at once.
+    pub(crate) over: CancellationToken,
+}
+
+impl Core {
+    /// The mesh that is served.
+    pub(crate) fn mesh(&self) -> &MeshId {
+        self.auth.mesh()
+    }
+
+    /// Whether this node leads, as far as it knows.
+    pub(crate) fn leads(&self) -> bool {
+        self.status.borrow().is_leader()
+    }
+
+    /// The leader as far as this node knows.
+    pub(crate) fn leader(&self) -> Option<Leader> {
+        self.status.borrow().leader.clone()
+    }
+
+    /// `Mesh-Revision`, `Mesh-Epoch` and `Mesh-Leader` of an answer.
+    pub(crate) fn position_headers(&self, revision: Revision) -> HeaderMap {
+        let mut metadata = HeaderMap::with_capacity(6);
+        metadata.insert(headers::REVISION, headers::number(revision.0));
+        metadata.insert(
+            headers::EPOCH,
+            headers::number(self.handle.view().state().mesh.epoch().0),
+        );
+        if let Some(leader) = self.leader_header() {
+            metadata.insert(headers::LEADER, leader);
+        }
+        metadata
+    }
+
+    /// The value of `Mesh-Leader`.
+    fn leader_header(&self) -> Option<HeaderValue> {
+        let status = self.status.borrow();
+        HeaderValue::try_from(endpoint(&status.leader.as_ref()?.api)).ok()
+    }
+
+    /// Why this node is not ready, if so: consensus is not, or the state must not be shown. Anybody may read it.
+    pub(crate) fn unready(&self) -> Option<String> {
+        if self.stop.is_cancelled() {
+            return Some("the node stops".to_owned());
+        }
+        // Asked anew: a leader that was cut off hears of it only by time passing.
+        let unready = self.handle.status().unready();
+        unready.or_else(|| {
+            let damaged = self.facts.serves().is_err();
+            damaged.then(|| "the state of this node cannot be relied on".to_owned())
+        })
+    }
+
+    /// Refuses mutations where this node leads and cannot take them.
+    ///
+    /// # Errors
+    /// `no_space` or `unavailable`.
+    pub(crate) fn check_accepts_mutations(&self) -> Result<(), Error> {
+        match self.facts.accepts_mutations() {
+            Ok(()) => Ok(()),
+            // A follower redirects, and the leader may have room.
+            Err(_) if !self.leads() => Ok(()),
+            Err(Pause::NoSpace { measured, limit }) => {
+                let detail = format!("the leader's disk is nearly full: {measured}, the mark is {limit}");
+                Err(Error::new(Code::NoSpace, detail)
+                    .with(|problem| {
+                        (problem.measured, problem.limit) = (measured, limit);
+                        problem.retry_after_ms = 1_000;
+                    })
+                    .hint("free space on the node; another node will lead in the meantime"))
+            }
+            Err(Pause::Divided { detail }) => Err(Error::new(
+                Code::Unavailable,
+                format!("mutations are refused: {detail}"),
+            )
+            .hint("nodes hold different states, and none can be told to be right: see the runbook corrupt-node")),
+            Err(Pause::Stopping) => {
+                Err(Error::new(Code::Unavailable, "this node is stopping").hint("try another node"))
+            }
+        }
+    }
+
+    /// Refuses to show a state that is not what the others have.
+    ///
+    /// # Errors
+    /// `unavailable`: another node will do.
+    pub(crate) fn check_serves(&self) -> Result<(), Error> {
+        self.facts.serves().map_err(|detail| {
+            let detail = format!(
+                "node {} does not serve, its state is damaged: {detail}",
+                self.handle.node()
+            );
+            Error::new(Code::Unavailable, detail)
+                .hint("ask another node; this one has to be wiped and built anew: see the runbook corrupt-node")
+        })
+    }
+}

@@ -1,0 +1,84 @@
+//! Per-connection state for the limits on idle, stalled and unauthenticated connections.
+
+use std::{net::IpAddr, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use raft::env::{ConnInfo, Standing};
+use tokio::time::Instant;
+
+use super::{
+    activity::{Activity, ActivityGuard},
+    permits::QuotaPermit,
+};
+use crate::config::Deadlines;
+
+/// A connection and what is under way on it.
+pub(crate) struct Connection {
+    pub(crate) info: ConnInfo,
+    pub(crate) activity: Arc<Activity>,
+    /// Its part of its address's share, until it has carried an authenticated request.
+    anonymous: Mutex<Option<QuotaPermit<IpAddr>>>,
+}
+
+/// Result of checking a connection against its idle and write deadlines.
+pub(crate) enum Verdict {
+    /// The connection stays open. The next check is due at this time.
+    Fine(Instant),
+    /// Nothing has been under way for too long.
+    Idle,
+    /// The client does not take what it asked for.
+    Stalled,
+}
+
+impl Connection {
+    pub(crate) fn new(info: ConnInfo, anonymous: QuotaPermit<IpAddr>) -> Self {
+        Self {
+            info,
+            activity: Activity::new(),
+            anonymous: Mutex::new(Some(anonymous)),
+        }
+    }
+
+    /// Marks the connection as busy until the guard is dropped.
+    pub(crate) fn begin(&self) -> ActivityGuard {
+        self.activity.begin()
+    }
+
+    /// Releases the connection from its address's quota of unauthenticated connections.
+    pub(crate) fn authenticated(&self) {
+        let share = self.anonymous.lock().take();
+        drop(share);
+    }
+
+    /// Returns the standing of the client's certificate, which can be withdrawn after the handshake.
+    pub(crate) fn standing(&self) -> Standing {
+        let identity = self.info.identity.as_ref();
+        identity.map_or_else(Standing::default, |identity| identity.standing.clone())
+    }
+
+    /// Returns true if nothing has been under way for this long, and no answer is left to send.
+    pub(crate) fn is_silent(&self, within: Duration) -> bool {
+        let idle = self.activity.idle_since();
+        self.activity.stalled_since().is_none() && idle.is_some_and(|since| since.elapsed() >= within)
+    }
+
+    /// Checks whether the connection has been idle or stalled for too long.
+    pub(crate) fn look(&self, deadlines: &Deadlines) -> Verdict {
+        let now = Instant::now();
+        let write = Duration::from_millis(deadlines.write_ms);
+        let written_by = self.activity.stalled_since().unwrap_or(now) + write;
+        if written_by <= now {
+            return Verdict::Stalled;
+        }
+        let idle = match *self.anonymous.lock() {
+            Some(_) => deadlines.idle_ms.min(deadlines.idle_anonymous_ms),
+            None => deadlines.idle_ms,
+        };
+        let over = self.activity.idle_since().unwrap_or(now) + Duration::from_millis(idle);
+        if over <= now {
+            Verdict::Idle
+        } else {
+            Verdict::Fine(over.min(written_by))
+        }
+    }
+}

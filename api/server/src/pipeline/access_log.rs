@@ -1,0 +1,112 @@
+//! One line in the log and one count per request, reads and refusals included. What every peer does all the time leaves its
+//! line at debug level, unless it was refused: a large fleet would fill the log with heartbeats.
+
+use std::{net::SocketAddr, sync::Arc};
+
+use proto::{
+    codes::Code,
+    methods::{Form, Method},
+};
+use tokio::time::Instant;
+
+use crate::{
+    auth::Principal,
+    call::AuditSource,
+    error::CODE,
+    telemetry::{
+        metrics::{Metrics, RequestLabels},
+        trace,
+    },
+};
+
+/// The API that the caller uses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ApiKind {
+    Grpc,
+    Rest,
+}
+
+impl ApiKind {
+    pub(super) const fn as_str(self) -> &'static str {
+        match self {
+            Self::Grpc => "grpc",
+            Self::Rest => "rest",
+        }
+    }
+}
+
+/// The access log entry of a request. The stages of the pipeline fill it in.
+pub(super) struct Exchange {
+    pub(super) started: Instant,
+    pub(super) api: ApiKind,
+    pub(super) request_id: String,
+    pub(super) transport: &'static str,
+    pub(super) address: SocketAddr,
+    pub(super) method: Option<&'static Method>,
+    /// What to call the request where it reached no method: `livez`, `health`.
+    pub(super) other: &'static str,
+    pub(super) principal: Option<Arc<Principal>>,
+    pub(super) forwarded: bool,
+    /// For traces; disabled where none are made.
+    pub(super) span: tracing::Span,
+}
+
+impl Exchange {
+    pub(super) fn audit_source(&self) -> AuditSource<'_> {
+        AuditSource {
+            actor: self.principal.as_ref().map_or("", |principal| &principal.subject),
+            request_id: &self.request_id,
+            transport: self.transport,
+        }
+    }
+
+    /// Whether the answer is a watch that has begun.
+    pub(super) fn watches<B>(&self, response: &http::Response<B>) -> bool {
+        self.method.is_some_and(|method| method.form == Form::Events) && !response.headers().contains_key(CODE)
+    }
+
+    /// Logs and counts the answer.
+    pub(super) fn finish<B>(&self, response: &http::Response<B>, metrics: &Metrics) {
+        let took = self.started.elapsed();
+        let name = response.headers().get(CODE).and_then(|code| code.to_str().ok());
+        let code = match name {
+            Some(name) => Code::of(name).as_str(),
+            None if response.status().is_client_error() || response.status().is_server_error() => "refused",
+            None => "ok",
+        };
+        let action = self.method.map_or(self.other, |method| method.action.as_str());
+        let labels = RequestLabels {
+            action,
+            api: self.api.as_str(),
+            transport: self.transport,
+            code,
+        };
+        metrics.request(labels, took);
+        trace::answered(&self.span, action, code, response.status().is_server_error());
+        // A line's level is part of what is compiled.
+        macro_rules! line {
+            ($level:expr) => {
+                tracing::event!(
+                    target: "meshkit::access",
+                    $level,
+                    request_id = %self.request_id,
+                    action,
+                    principal = self.principal.as_ref().map_or("", |principal| &principal.subject),
+                    proof = self.principal.as_ref().map_or("", |principal| principal.proof.as_str()),
+                    scope = self.method.map_or("", |method| method.scope.as_str()),
+                    api = self.api.as_str(),
+                    transport = self.transport,
+                    address = %self.address,
+                    forwarded = self.forwarded,
+                    status = response.status().as_u16(),
+                    code = name.unwrap_or("ok"),
+                    latency_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX),
+                )
+            };
+        }
+        match self.method.is_some_and(|method| method.routine) && code == "ok" {
+            true => line!(tracing::Level::DEBUG),
+            false => line!(tracing::Level::INFO),
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! Identifies the caller of a request, whether it came directly or through another member.
+
+use std::sync::Arc;
+
+use http::{header, request::Parts as Head};
+use proto::codes::Code;
+use raft::env::{ConnInfo, PeerIdentity};
+
+use super::{Pipeline, access_log::Exchange};
+use crate::{
+    Error,
+    auth::{Principal, Proof, carried, forwarded, session::Secret},
+};
+
+/// The authenticated sender of a request.
+pub(super) struct Caller {
+    pub(super) principal: Arc<Principal>,
+    /// True if a member forwarded the request to this node.
+    pub(super) hop: bool,
+    /// The client certificate of the connection, if it has one.
+    pub(super) identity: Option<PeerIdentity>,
+}
+
+impl Pipeline {
+    /// Returns the sender, or the original caller if a member forwarded the request.
+    pub(super) async fn authenticate(
+        &self,
+        exchange: &mut Exchange,
+        conn: &ConnInfo,
+        head: &mut Head,
+    ) -> Result<Caller, Error> {
+        let now_s = self.core.clock.wall_ms() / 1000;
+        if let Some(value) = head.headers.remove(forwarded::HEADER) {
+            if let Some(member) = self.core.member(conn, now_s) {
+                let forwarded = forwarded::Forwarded::decode(&value)
+                    .ok_or_else(|| Error::invalid(forwarded::HEADER, "not of a form that this node reads"))?;
+                if forwarded.principal.expires_s.is_some_and(|end| end <= now_s) {
+                    return Err(Error::new(
+                        Code::CredentialExpired,
+                        "the caller's credential has expired",
+                    ));
+                }
+                let principal = self.forwarded_caller(&forwarded.principal, head, now_s).await?;
+                tracing::debug!(via = %member.node, request_id = %exchange.request_id, "forwarded");
+                exchange.transport = forwarded.transport;
+                exchange.address = forwarded.address;
+                exchange.forwarded = true;
+                return Ok(Caller {
+                    principal,
+                    hop: true,
+                    identity: None,
+                });
+            }
+            self.core.metrics.forged.inc();
+            tracing::warn!(address = %conn.peer, request_id = %exchange.request_id,
+                "a forwarding header from somebody who is no member node was thrown away");
+        }
+        head.headers.remove(carried::CERTIFICATE);
+        let secret = match head.headers.contains_key(header::AUTHORIZATION) {
+            true => None,
+            false => Secret::of(&head.headers)?,
+        };
+        let principal = match secret {
+            Some(secret) => self.core.in_session(&secret).await?,
+            None => self.core.auth.principal(conn, &head.headers, now_s)?,
+        };
+        Ok(Caller {
+            principal,
+            hop: false,
+            identity: conn.identity.clone(),
+        })
+    }
+
+    /// The caller of a forwarded request. Until every member sends the caller's credential, the member's word counts.
+    async fn forwarded_caller(
+        &self,
+        said: &Arc<Principal>,
+        head: &mut Head,
+        now_s: u64,
+    ) -> Result<Arc<Principal>, Error> {
+        if !self.core.checks_credentials() {
+            return Ok(Arc::clone(said));
+        }
+        if said.proof == Proof::Session
+            && let Some(secret) = Secret::of(&head.headers)?
+        {
+            return self.core.in_session(&secret).await;
+        }
+        let principal = self.core.auth.carried(said, &head.headers, now_s);
+        head.headers.remove(carried::CERTIFICATE);
+        principal
+    }
+}

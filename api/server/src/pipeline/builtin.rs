@@ -1,0 +1,159 @@
+//! Endpoints outside the contract: liveness, readiness, metrics, OpenAPI, gRPC health and gRPC reflection.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{HeaderValue, Request, Response, StatusCode, header, request::Parts as Head};
+use proto::methods::Scope;
+use tokio::time::{Instant, timeout_at};
+use tonic::body::Body;
+
+use super::{Pipeline, RequestResources, deadlines};
+use crate::{
+    Error,
+    auth::Principal,
+    core::Core,
+    services::grpc::ServiceId,
+    telemetry::metrics,
+    wire::body::{DeadlineBody, RequestBody, full},
+};
+
+/// Time limit of an anonymous health check, which must not keep a permit from other clients.
+const ANONYMOUS_WITHIN: Duration = Duration::from_secs(2);
+/// Body limit of an anonymous health check.
+const ANONYMOUS_BYTES_MAX: usize = 1024;
+
+/// An endpoint outside the contract.
+#[derive(Clone, Copy)]
+pub(super) enum Builtin {
+    Page(SystemPage),
+    /// Health or reflection.
+    Grpc(ServiceId),
+}
+
+impl Builtin {
+    /// Returns true if the request needs no credential. The health stream needs one.
+    pub(super) fn allows_anonymous(self, head: &Head) -> bool {
+        match self {
+            Self::Page(page) => matches!(page, SystemPage::Live | SystemPage::Ready | SystemPage::OpenApi),
+            Self::Grpc(service) => service == ServiceId::Health && !head.uri.path().ends_with("/Watch"),
+        }
+    }
+}
+
+impl Pipeline {
+    /// Serves an endpoint for which [`Builtin::allows_anonymous`] is true.
+    pub(super) async fn serve_anonymous(
+        &self,
+        builtin: Builtin,
+        head: Head,
+        resources: &mut RequestResources,
+    ) -> Result<Response<Body>, Error> {
+        match builtin {
+            Builtin::Page(page) => render(page, &self.core, &self.openapi),
+            Builtin::Grpc(service) => {
+                let request = Request::from_parts(head, resources.take_body(ANONYMOUS_BYTES_MAX));
+                self.stream(service, request, Instant::now() + ANONYMOUS_WITHIN).await
+            }
+        }
+    }
+
+    /// Serves an endpoint if the principal holds its scope.
+    pub(super) async fn serve_builtin(
+        &self,
+        builtin: Builtin,
+        principal: &Principal,
+        head: Head,
+        resources: &mut RequestResources,
+    ) -> Result<Response<Body>, Error> {
+        match builtin {
+            Builtin::Page(page) => {
+                principal.require(Scope::Observe)?;
+                render(page, &self.core, &self.openapi)
+            }
+            Builtin::Grpc(service) => {
+                principal.require(Scope::Read)?;
+                let deadline = deadlines::of_request(&self.core.config.deadlines, &head, None)?;
+                let body = resources.take_body(self.core.config.limits.body_bytes_max);
+                self.stream(service, Request::from_parts(head, body), deadline).await
+            }
+        }
+    }
+
+    /// Calls health or reflection. The response ends at the deadline or when the server stops.
+    async fn stream(
+        &self,
+        service: ServiceId,
+        request: Request<RequestBody>,
+        deadline: Instant,
+    ) -> Result<Response<Body>, Error> {
+        let response = timeout_at(deadline, self.services.call(service, request)).await;
+        let response = response.map_err(|_| deadlines::late())?;
+        Ok(response.map(|body| Body::new(DeadlineBody::new(body, deadline, self.core.stop.clone()))))
+    }
+}
+
+/// A page that is no RPC.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum SystemPage {
+    /// Whether the process answers.
+    Live,
+    /// Whether there is a leader and a state to show.
+    Ready,
+    /// Prometheus' text form.
+    Metrics,
+    /// The OpenAPI document.
+    OpenApi,
+}
+
+impl SystemPage {
+    pub(super) fn of(path: &str) -> Option<Self> {
+        match path {
+            "/livez" => Some(Self::Live),
+            "/readyz" => Some(Self::Ready),
+            "/metrics" => Some(Self::Metrics),
+            "/openapi.json" => Some(Self::OpenApi),
+            _ => None,
+        }
+    }
+
+    pub(super) const fn as_str(self) -> &'static str {
+        match self {
+            Self::Live => "livez",
+            Self::Ready => "readyz",
+            Self::Metrics => "metrics",
+            Self::OpenApi => "openapi",
+        }
+    }
+}
+
+/// Renders a page. Makes no access check.
+fn render(page: SystemPage, core: &Core, openapi: &Bytes) -> Result<Response<Body>, Error> {
+    let plain = "text/plain; charset=utf-8";
+    let (status, kind, body) = match page {
+        SystemPage::Live => (StatusCode::OK, plain, Bytes::from_static(b"ok\n")),
+        SystemPage::Ready => match core.unready() {
+            None => (StatusCode::OK, plain, Bytes::from_static(b"ok\n")),
+            Some(why) => {
+                let text = format!("not ready: {why}\n");
+                (StatusCode::SERVICE_UNAVAILABLE, plain, Bytes::from(text))
+            }
+        },
+        SystemPage::Metrics => {
+            let text = metrics::render(&core.registry.lock());
+            let text = text.map_err(|_| Error::internal("the metrics could not be written"))?;
+            (
+                StatusCode::OK,
+                "text/plain; version=0.0.4; charset=utf-8",
+                Bytes::from(text),
+            )
+        }
+        SystemPage::OpenApi => (StatusCode::OK, "application/json", openapi.clone()),
+    };
+    let mut response = Response::new(full(body));
+    *response.status_mut() = status;
+    let headers = response.headers_mut();
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    Ok(response)
+}

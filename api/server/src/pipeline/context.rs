@@ -1,0 +1,35 @@
+//! The context that routing, forwarding and dispatch share for one RPC.
+
+use std::sync::Arc;
+
+use http::request::Parts as Head;
+use proto::methods::Method;
+use tokio::time::Instant;
+
+use super::{access_log::Exchange, authenticate::Caller};
+use crate::call::Call;
+
+/// An authorized RPC request, without its body.
+pub(super) struct RequestContext<'a> {
+    pub(super) exchange: &'a Exchange,
+    pub(super) caller: Caller,
+    pub(super) method: &'static Method,
+    pub(super) head: Head,
+    /// The time at which the caller stops waiting.
+    pub(super) deadline: Instant,
+}
+
+impl RequestContext<'_> {
+    /// Returns the part of the context that services and watches receive.
+    pub(super) fn call(&self, received_wall_ms: u64) -> Arc<Call> {
+        Arc::new(Call {
+            request_id: self.exchange.request_id.clone(),
+            principal: Arc::clone(&self.caller.principal),
+            standing: self.caller.identity.as_ref().map(|identity| identity.standing.clone()),
+            transport: self.exchange.transport,
+            deadline: self.deadline,
+            received_wall_ms,
+            method: self.method,
+        })
+    }
+}

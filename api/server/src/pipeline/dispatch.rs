@@ -1,0 +1,162 @@
+//! Hands an authorized RPC to the leader, a watch or a local service. REST is transcoded to gRPC on the way.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use http::{Request, Response};
+use proto::{
+    codes::Code,
+    methods::{Form, Method},
+};
+use tokio::time::{Instant, timeout_at};
+use tonic::body::Body;
+
+use super::{Pipeline, RequestResources, context::RequestContext, deadlines, route::Route};
+use crate::{
+    Error,
+    call::Call,
+    rest,
+    services::grpc::{self, ServiceId},
+    watch::{self, WatchRequest, Wire},
+    wire::{
+        body::{self, DeadlineBody, RequestBody},
+        framing,
+        headers::IDEMPOTENCY_KEY,
+    },
+};
+
+/// Time after the deadline at which a service call is cancelled, if the service has not returned by itself.
+const GRACE: Duration = Duration::from_millis(100);
+
+impl Pipeline {
+    pub(super) async fn dispatch_grpc(
+        &self,
+        context: RequestContext<'_>,
+        service: ServiceId,
+        resources: &mut RequestResources,
+    ) -> Result<Response<Body>, Error> {
+        let RequestContext { method, deadline, .. } = context;
+        let mut body = resources.take_body(self.core.config.limits.body_bytes_max);
+        match self.route(&context)? {
+            Route::Local => {}
+            Route::Forward => {
+                let body = collect(body, deadline).await?;
+                let response = self.forward(&context, body.clone()).await;
+                let repeatable = || rest::is_repeatable(method, &context.head.headers, framing::unframe(body));
+                return response.map_err(|error| with_retry_advice(method, repeatable, error));
+            }
+            Route::PreferLeader => {
+                let all = collect(body, deadline).await?;
+                if let Some(response) = self.try_leader(&context, all.clone()).await {
+                    return Ok(response);
+                }
+                body = RequestBody::memory(all);
+            }
+        }
+        let call = context.call(self.core.clock.wall_ms());
+        let ends = deadlines::of_stream(&context.head, method)?;
+        if let Some(ends) = ends.filter(|_| method.form == Form::Events) {
+            let message = framing::unframe(collect(body, deadline).await?).ok_or_else(grpc::no_message)?;
+            return self.open_watch(&context, call, &message, Wire::Grpc, ends).await;
+        }
+        let request = Request::from_parts(context.head, body);
+        let response = self.call_service(service, call, request).await?;
+        Ok(match ends {
+            Some(ends) => response.map(|body| Body::new(DeadlineBody::new(body, ends, self.core.stop.clone()))),
+            None => response,
+        })
+    }
+
+    pub(super) async fn dispatch_rest(
+        &self,
+        context: RequestContext<'_>,
+        variables: &[(&'static str, String)],
+        resources: &mut RequestResources,
+    ) -> Result<Response<Body>, Error> {
+        let (method, head) = (context.method, &context.head);
+        rest::check_content_type(method, head)?;
+        if method.form == Form::Events {
+            rest::check_accepts_events(head)?;
+        }
+        let body = resources.take_body(self.core.config.limits.body_bytes_max);
+        let body = collect(body, context.deadline).await?;
+        match self.route(&context)? {
+            Route::Local => {}
+            Route::Forward => {
+                let response = self.forward(&context, body.clone()).await;
+                let message = || rest::request_message(method, variables, head.uri.query(), &body).ok();
+                let repeatable = || rest::is_repeatable(method, &head.headers, message().map(Bytes::from));
+                return response.map_err(|error| with_retry_advice(method, repeatable, error));
+            }
+            Route::PreferLeader => {
+                if let Some(response) = self.try_leader(&context, body.clone()).await {
+                    return Ok(response);
+                }
+            }
+        }
+        let message = rest::request_message(method, variables, head.uri.query(), &body)?;
+        let options = rest::ResponseOptions::of(head);
+        let call = context.call(self.core.clock.wall_ms());
+        let ends = deadlines::of_stream(head, method)?;
+        if let Some(ends) = ends.filter(|_| method.form == Form::Events) {
+            return self.open_watch(&context, call, &message, Wire::Sse, ends).await;
+        }
+        let request = rest::grpc_request(method, context.head, &message)?;
+        let service = ServiceId::of(&method.path).ok_or_else(grpc::unimplemented)?;
+        let response = self.call_service(service, call, request).await?;
+        match ends {
+            Some(ends) => rest::download(method, response, ends, self.core.stop.clone()),
+            None => rest::answer(method, response, &options).await,
+        }
+    }
+
+    async fn open_watch(
+        &self,
+        context: &RequestContext<'_>,
+        call: Arc<Call>,
+        message: &[u8],
+        wire: Wire,
+        ends: Instant,
+    ) -> Result<Response<Body>, Error> {
+        let request = WatchRequest {
+            call,
+            address: context.exchange.address,
+            headers: &context.head.headers,
+            message,
+            wire,
+            ends,
+        };
+        timeout_at(context.deadline, watch::open(&self.core, &self.watches, request))
+            .await
+            .map_err(|_| deadlines::late())?
+    }
+
+    async fn call_service(
+        &self,
+        service: ServiceId,
+        call: Arc<Call>,
+        mut request: Request<RequestBody>,
+    ) -> Result<Response<Body>, Error> {
+        request.extensions_mut().insert(Arc::clone(&call));
+        let keyed = request.headers().contains_key(IDEMPOTENCY_KEY);
+        let Ok(response) = timeout_at(call.deadline + GRACE, self.services.call(service, request)).await else {
+            let error = Error::uncertain(Code::DeadlineExceeded, "the request was not answered by its deadline");
+            return Err(with_retry_advice(call.method, || keyed, error));
+        };
+        Ok(grpc::normalise(response, &call.request_id))
+    }
+}
+
+async fn collect(body: RequestBody, deadline: Instant) -> Result<Bytes, Error> {
+    timeout_at(deadline, body::collect(body))
+        .await
+        .map_err(|_| deadlines::late())?
+}
+
+/// If a mutation may have been applied, adds to its error whether a retry is safe.
+fn with_retry_advice(method: &Method, repeatable: impl FnOnce() -> bool, error: Error) -> Error {
+    match method.mutation && error.is_uncertain() {
+        true => error.of_change(repeatable()),
+        false => error,
+    }
+}

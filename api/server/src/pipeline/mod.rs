@@ -1,0 +1,309 @@
+//! The stages between HTTP and a service. [`Pipeline::run_stages`] calls them in order.
+//! A request changes nothing until it has passed all of them.
+
+mod access_log;
+mod authenticate;
+mod authorize;
+mod builtin;
+mod context;
+mod deadlines;
+mod dispatch;
+mod forwarder;
+mod route;
+mod target;
+
+use std::{
+    panic::AssertUnwindSafe,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures::FutureExt as _;
+use http::{HeaderValue, Request, Response, header, request::Parts as Head};
+use proto::{
+    codes::Code,
+    methods::{Form, Method},
+};
+use raft::env::Dial;
+use tokio::time::Instant;
+use tonic::body::Body;
+use tracing::Instrument as _;
+
+use self::{
+    access_log::{ApiKind, Exchange},
+    context::RequestContext,
+    forwarder::Forwarder,
+    target::{RequestTarget, RpcForm},
+};
+use crate::{
+    Error,
+    core::Core,
+    limits::{connection::Connection, permits::Permit, rate::RateLimiter},
+    rest::{openapi, router::Router},
+    services::grpc::{self, Services},
+    telemetry::{
+        metrics::{DowngradeLabels, GaugeGuard},
+        trace,
+    },
+    watch,
+    wire::{
+        body::{self, IncomingBody, RequestBody},
+        control,
+        headers::{self, REQUEST_ID},
+        outgoing::{self, RequestGuards, ResponseBody},
+        transport,
+    },
+};
+
+/// Serves the requests of all connections.
+pub(crate) struct Pipeline {
+    pub(crate) core: Arc<Core>,
+    router: Router,
+    rate_limiter: RateLimiter,
+    forwarder: Forwarder,
+    services: Services,
+    watches: Arc<watch::Hub>,
+    openapi: Bytes,
+    /// The `Alt-Svc` value that advertises HTTP/3 to TCP clients.
+    http3: Option<HeaderValue>,
+    /// Number of request ids generated so far.
+    requests: AtomicU64,
+}
+
+/// The body and the permit of a request. They outlive the stages, so that the body of a refused request can be drained.
+struct RequestResources {
+    /// None once a stage has taken the body.
+    body: Option<IncomingBody>,
+    permit: Option<Permit>,
+}
+
+impl RequestResources {
+    fn take_body(&mut self, bytes_max: usize) -> RequestBody {
+        match self.body.take() {
+            Some(body) => RequestBody::network(body, bytes_max),
+            None => RequestBody::memory(Bytes::new()),
+        }
+    }
+}
+
+impl Pipeline {
+    pub(crate) fn new(
+        core: Arc<Core>,
+        watches: Arc<watch::Hub>,
+        dial: Arc<dyn Dial>,
+    ) -> Result<Self, tonic_reflection::server::Error> {
+        let connect_within = Duration::from_millis(core.config.deadlines.forward_connect_ms);
+        let (handle, clock) = (core.handle.clone(), Arc::clone(&core.clock));
+        Ok(Self {
+            router: Router::new(),
+            rate_limiter: RateLimiter::new(&core.config.limits),
+            forwarder: Forwarder::new(dial, handle, clock, connect_within, core.over.clone()),
+            services: Services::new(Arc::clone(&core))?,
+            watches,
+            openapi: Bytes::from(openapi::document().to_string()),
+            http3: core.config.http3_port.and_then(alt_svc),
+            requests: AtomicU64::new(0),
+            core,
+        })
+    }
+
+    /// Serves one request. Errors and panics become responses.
+    pub(crate) async fn serve(
+        &self,
+        connection: &Connection,
+        request: Request<IncomingBody>,
+    ) -> Response<ResponseBody> {
+        let (busy, counted) = (connection.begin(), GaugeGuard::new(&self.core.metrics.in_flight));
+        let (head, body) = request.into_parts();
+        let mut exchange = self.begin_exchange(connection, &head);
+        let path = head.uri.path_and_query().cloned();
+        // A client that waits for `100 Continue` sends no body if it is refused.
+        let waits = head.headers.contains_key(header::EXPECT);
+        let mut resources = RequestResources {
+            body: Some(body),
+            permit: None,
+        };
+        let bodiless = head.method == http::Method::HEAD;
+        let request_id = exchange.request_id.clone();
+        // The span has error level so that log lines of every level carry the request id.
+        let span = tracing::error_span!("request", request_id = %request_id);
+        let transport = exchange.transport;
+        let traced = span.in_scope(|| trace::request(&head.headers, &request_id, exchange.api.as_str(), transport));
+        exchange.span = traced.clone();
+        let answer = AssertUnwindSafe(self.run_stages(&mut exchange, connection, head, &mut resources));
+        let answer = answer.catch_unwind().instrument(traced).instrument(span);
+        let answer = tokio::select! {
+            // Polled first: a stage that notices the shutdown itself returns a more precise error.
+            biased;
+            answer = answer => Some(answer),
+            () = self.core.over.cancelled() => None,
+        };
+        let answer = answer.unwrap_or_else(|| Ok(Err(unfinished(exchange.method))));
+        let answer = answer.unwrap_or_else(|panic| Err(self.core.metrics.panics.caught(&exchange.request_id, &*panic)));
+        let mut response = match answer {
+            Ok(response) => response,
+            Err(error) => {
+                let drains = !waits && !self.core.over.is_cancelled();
+                if let Some(body) = resources.body.take().filter(|_| drains) {
+                    self.drain(body, &mut resources.permit).await;
+                }
+                let path = path.as_ref().map_or("/", |path| path.as_str());
+                match exchange.api {
+                    ApiKind::Grpc => grpc::refusal(error, &exchange.request_id),
+                    ApiKind::Rest => error.into_response(&exchange.request_id, path),
+                }
+            }
+        };
+        if bodiless {
+            response = outgoing::head_alone(response);
+        }
+        if let Ok(id) = HeaderValue::from_str(&exchange.request_id) {
+            response.headers_mut().insert(REQUEST_ID, id);
+        }
+        if let Some(http3) = self.http3.as_ref().filter(|_| exchange.transport != transport::H3) {
+            response.headers_mut().insert(header::ALT_SVC, http3.clone());
+        }
+        exchange.finish(&response, &self.core.metrics);
+        let held = RequestGuards {
+            busy,
+            _counted: (!exchange.watches(&response)).then_some(counted),
+            _permit: resources.permit,
+        };
+        let panics = self.core.metrics.panics.clone();
+        response.map(|body| ResponseBody::new(body, held, panics, exchange.request_id))
+    }
+
+    /// Runs the stages in order.
+    async fn run_stages(
+        &self,
+        exchange: &mut Exchange,
+        connection: &Connection,
+        mut head: Head,
+        resources: &mut RequestResources,
+    ) -> Result<Response<Body>, Error> {
+        let limit = self.core.config.limits.header_bytes_max as usize;
+        if exchange.transport == transport::H3 && headers::block_bytes(&head.headers) > limit {
+            return Err(headers::too_large(limit));
+        }
+        let target = self.resolve(exchange, &head)?;
+        self.check_content_length(&head)?;
+        if let RequestTarget::Builtin(builtin) = target
+            && builtin.allows_anonymous(&head)
+        {
+            resources.permit = Some(self.core.permits.anonymous()?);
+            return self.serve_anonymous(builtin, head, resources).await;
+        }
+
+        let caller = self.authenticate(exchange, &connection.info, &mut head).await?;
+        exchange.principal = Some(Arc::clone(&caller.principal));
+        connection.authenticated();
+
+        resources.permit = Some(self.admit(exchange, &caller, &target)?);
+        let (method, form) = match target {
+            RequestTarget::Rpc(method, form) => (method, form),
+            RequestTarget::Builtin(builtin) => {
+                return self.serve_builtin(builtin, &caller.principal, head, resources).await;
+            }
+        };
+        if let Err(error) = authorize::check(method, &caller, &head) {
+            self.audit_denial(exchange, method, &form, resources, &error).await;
+            return Err(error);
+        }
+
+        control::check(&head.headers)?;
+        let deadline = deadlines::of_request(&self.core.config.deadlines, &head, Some(method))?;
+        let context = RequestContext {
+            exchange,
+            caller,
+            method,
+            head,
+            deadline,
+        };
+        let response = match form {
+            RpcForm::Grpc(service) => self.dispatch_grpc(context, service, resources).await?,
+            RpcForm::Rest(variables) => self.dispatch_rest(context, &variables, resources).await?,
+        };
+        // An open watch holds a watch permit instead of a request permit.
+        if method.form == Form::Events {
+            resources.permit = None;
+        }
+        Ok(response)
+    }
+
+    /// Starts the access log entry, and counts a transport downgrade if the client reports one.
+    fn begin_exchange(&self, connection: &Connection, head: &Head) -> Exchange {
+        let exchange = Exchange {
+            started: Instant::now(),
+            api: if grpc::is_grpc(head) {
+                ApiKind::Grpc
+            } else {
+                ApiKind::Rest
+            },
+            request_id: headers::request_id(&head.headers).map_or_else(|| self.next_request_id(), str::to_owned),
+            transport: transport::of(head.version),
+            address: connection.info.peer,
+            method: None,
+            other: "none",
+            principal: None,
+            forwarded: false,
+            span: tracing::Span::none(),
+        };
+        if exchange.transport != transport::H3
+            && let Some(reason) = headers::downgrade_label(&head.headers)
+        {
+            let labels = DowngradeLabels { reason };
+            self.core.metrics.downgrades.get_or_create(&labels).inc();
+        }
+        exchange
+    }
+
+    /// An id for a request that brought none: unique without randomness, so that a simulation can be repeated.
+    fn next_request_id(&self) -> String {
+        let count = self.requests.fetch_add(1, Ordering::Relaxed);
+        format!("{}-{:x}-{count:x}", self.core.handle.node(), self.core.clock.wall_ms())
+    }
+
+    fn check_content_length(&self, head: &Head) -> Result<(), Error> {
+        let length = head
+            .headers
+            .get(header::CONTENT_LENGTH)
+            .and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
+        let limit = self.core.config.limits.body_bytes_max;
+        if length.is_some_and(|length| length > limit as u64) {
+            return Err(body::too_large(limit));
+        }
+        Ok(())
+    }
+
+    /// Reads and discards the body of a refused request, if a permit is available.
+    async fn drain(&self, body: IncomingBody, permit: &mut Option<Permit>) {
+        if permit.is_none() {
+            *permit = self.core.permits.anonymous().ok();
+        }
+        if permit.is_some() {
+            body::drain(body, self.core.config.limits.drain_bytes_max, self.drain_within()).await;
+        }
+    }
+
+    fn drain_within(&self) -> Duration {
+        Duration::from_millis(self.core.config.deadlines.drain_ms)
+    }
+}
+
+/// Returns the error for a request that was still running when the server stopped.
+fn unfinished(method: Option<&Method>) -> Error {
+    let detail = "this node stopped before the request was answered";
+    match method.is_some_and(|method| method.mutation) {
+        true => Error::uncertain(Code::Unavailable, detail).of_change(false),
+        false => Error::new(Code::Unavailable, detail).hint("ask another node"),
+    }
+}
+
+/// `Alt-Svc` (RFC 7838): the same authority over QUIC on this port, for a day.
+fn alt_svc(port: u16) -> Option<HeaderValue> {
+    HeaderValue::from_str(&format!("h3=\":{port}\"; ma=86400")).ok()
+}

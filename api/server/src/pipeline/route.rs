@@ -1,0 +1,121 @@
+//! Decides whether to serve a request locally or forward it to the leader.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::Response;
+use proto::{codes::Code, methods::HttpVerb};
+use raft::Leader;
+use tokio::time::{Instant, timeout_at};
+use tonic::body::Body;
+
+use super::{Pipeline, context::RequestContext};
+use crate::{Error, auth::Proof, error::CODE, wire::headers};
+
+/// How long a request that the leader has refused to look at waits for another leader.
+const SUCCESSOR_WITHIN: Duration = Duration::from_secs(2);
+
+/// How long a follower waits for the leader's view of the cluster before it shows its own.
+const LEADER_WITHIN: Duration = Duration::from_secs(1);
+
+/// The node that serves a request.
+pub(super) enum Route {
+    /// This node.
+    Local,
+    /// The leader.
+    Forward,
+    /// The leader, or this node if the leader does not respond in time.
+    PreferLeader,
+}
+
+impl Pipeline {
+    /// Chooses the route. Fails if this node's state is damaged or mutations are paused.
+    pub(super) fn route(&self, context: &RequestContext<'_>) -> Result<Route, Error> {
+        let RequestContext {
+            method, caller, head, ..
+        } = context;
+        let forward = headers::forward(&head.headers)?;
+        // Who asks how things are is told, also by a node that has nothing else to say.
+        let about_nodes = matches!(method.action.as_str(), "status.get" | "alarms.list" | "members.list");
+        if !about_nodes && (self.core.leads() || !method.mutation) {
+            self.core.check_serves()?;
+        }
+        if method.mutation {
+            self.core.check_accepts_mutations()?;
+        }
+        // One hop: what a member carried here goes no further.
+        if caller.hop || self.core.leads() {
+            return Ok(Route::Local);
+        }
+        // What the leader alone can tell is fetched from it. What is said to it goes there by itself, unless asked.
+        if method.leader && (forward || method.http.verb == HttpVerb::Get) {
+            return Ok(Route::Forward);
+        }
+        // A browser's cookie is for this node's address, and its page follows no redirect to another.
+        if method.mutation && (forward || caller.principal.proof == Proof::Session) {
+            return Ok(Route::Forward);
+        }
+        // A session acts for its owner, so the leader itself checks the token that it is traded for.
+        if method.action == "sessions.begin" && self.core.checks_credentials() {
+            return Ok(Route::Forward);
+        }
+        // The leader alone knows how far the others are behind.
+        let wanted = headers::consistency(&head.headers)? == raft::Consistency::Linearizable;
+        Ok(if method.action == "status.get" && wanted {
+            Route::PreferLeader
+        } else {
+            Route::Local
+        })
+    }
+
+    /// Carries a request to the leader. If another node takes over before the request was looked at, it goes there.
+    ///
+    /// # Errors
+    /// `unavailable` or `deadline_exceeded`, saying whether the request may have taken effect.
+    pub(super) async fn forward(&self, context: &RequestContext<'_>, body: Bytes) -> Result<Response<Body>, Error> {
+        let mut status = self.core.status.clone();
+        loop {
+            let leader = status.borrow_and_update().leader.clone();
+            let answer = match &leader {
+                None => Err(Error::not_leader(None)),
+                Some(leader) => self.send_to(leader, context, body.clone(), context.deadline).await,
+            };
+            let untouched = match &answer {
+                Ok(answer) => answer
+                    .headers()
+                    .get(CODE)
+                    .is_some_and(|code| code == Code::NotLeader.as_str()),
+                Err(error) => error.code() == Code::Unavailable && !error.is_uncertain(),
+            };
+            if !untouched {
+                return answer;
+            }
+            let successor = status.wait_for(|now| now.leader.is_some() && now.leader != leader);
+            let until = context.deadline.min(Instant::now() + SUCCESSOR_WITHIN);
+            if !matches!(timeout_at(until, successor).await, Ok(Ok(_))) {
+                return answer;
+            }
+        }
+    }
+
+    async fn send_to(
+        &self,
+        leader: &Leader,
+        context: &RequestContext<'_>,
+        body: Bytes,
+        deadline: Instant,
+    ) -> Result<Response<Body>, Error> {
+        self.core.metrics.forwarded.inc();
+        tracing::debug!(request_id = %context.exchange.request_id, leader = %leader.node, "carried on");
+        self.forwarder.send(leader, context, body, deadline).await
+    }
+
+    /// Returns the leader's response if it is a success and arrives within [`LEADER_WITHIN`].
+    pub(super) async fn try_leader(&self, context: &RequestContext<'_>, body: Bytes) -> Option<Response<Body>> {
+        let leader = self.core.leader()?;
+        let until = context.deadline.min(Instant::now() + LEADER_WITHIN);
+        let answer = self.send_to(&leader, context, body, until).await.ok()?;
+        let good = answer.status().is_success() && !answer.headers().contains_key(CODE);
+        good.then_some(answer)
+    }
+}

@@ -1,0 +1,96 @@
+//! Control headers, and the gRPC metadata that repeats them: what a caller misspells is refused, never dropped.
+
+use http::HeaderMap;
+use proto::names;
+
+use super::headers;
+use crate::Error;
+
+/// Headers that most requests have. They are near no control header, and need not be compared with all of them.
+fn is_common(name: &str) -> bool {
+    matches!(
+        name,
+        "accept"
+            | "accept-encoding"
+            | "authorization"
+            | "content-length"
+            | "content-type"
+            | "cookie"
+            | "grpc-accept-encoding"
+            | "grpc-timeout"
+            | "host"
+            | "te"
+            | "traceparent"
+            | "user-agent"
+    )
+}
+
+/// Refuses misspelt control headers and values that mean nothing, also if they would make no difference to this request.
+///
+/// # Errors
+/// `invalid_argument`, naming the header that was meant, or the values that there are.
+pub(crate) fn check(given: &HeaderMap) -> Result<(), Error> {
+    for (name, value) in given.iter().filter(|(name, _)| !is_common(name.as_str())) {
+        let Some(meant) = names::header_meant(name.as_str()) else {
+            continue;
+        };
+        // Some clients say the same under several names, for servers that know only one of them.
+        if given.get(meant) != Some(value) {
+            let name = name.as_str();
+            return Err(
+                Error::invalid(name, format!("there is no header `{name}`: `{meant}` is meant"))
+                    .hint(format!("send it as `{meant}`; nothing was done")),
+            );
+        }
+    }
+    headers::dry_run(given, false)?;
+    headers::consistency(given)?;
+    headers::forward(given)?;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use http::{HeaderName, HeaderValue};
+
+    use super::*;
+
+    fn refused(pairs: &[(&'static str, &'static str)]) -> Option<String> {
+        let given = pairs
+            .iter()
+            .map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)))
+            .collect();
+        check(&given).err().map(|error| error.to_string())
+    }
+
+    #[test]
+    fn misspelt_names_are_refused_with_the_name_that_was_meant() {
+        for (name, meant) in [
+            ("mesh-dryrun", "`Mesh-Dry-Run`"),
+            ("dry-run", "`Mesh-Dry-Run`"),
+            ("mesh-if-match", "`If-Match`"),
+            ("idempotency_key", "`Idempotency-Key`"),
+        ] {
+            assert!(refused(&[(name, "true")]).unwrap().contains(meant), "{name}");
+        }
+        assert_eq!(refused(&[("idempotency-key", "k"), ("x-idempotency-key", "k")]), None);
+        assert!(refused(&[("idempotency-key", "k"), ("x-idempotency-key", "l")]).is_some());
+        assert_eq!(refused(&[("mesh-priority", "high"), ("x-request-id", "7")]), None);
+        let common = |name: &&names::Name| is_common(&name.text.to_lowercase());
+        assert_eq!(names::HEADERS.iter().find(common), None);
+    }
+
+    #[test]
+    fn values_work_in_any_case_or_are_refused() {
+        for (name, good, bad) in [
+            ("mesh-dry-run", "TRUE", "yes"),
+            ("mesh-route", "Forward", "foward"),
+            ("mesh-consistency", "Local ", "locale"),
+        ] {
+            assert_eq!(refused(&[(name, good)]), None, "{name}: {good}");
+            for bad in [bad, "", "1"] {
+                assert!(refused(&[(name, bad)]).unwrap().contains("expected"), "{name}: {bad}");
+            }
+        }
+    }
+}
