@@ -15,6 +15,8 @@ use statemachine::codec;
 
 use crate::error::{Fatal, FatalKind};
 
+pub(crate) mod checksum;
+pub(crate) mod fatal;
 pub mod journal;
 #[cfg(feature = "simulation")]
 pub mod memory;

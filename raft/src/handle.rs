@@ -1,6 +1,7 @@
 //! The one thing the rest of a node holds of consensus.
 
 mod foresee;
+mod health;
 mod liveness;
 mod membership;
 mod successor;
@@ -13,23 +14,25 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use openraft::errors::{InitializeError, RaftError};
-use serde::{Deserialize, Serialize};
-use statemachine::{Answer, Entry, NodeId, Recorded, Replicated, Request, Stamp, cluster};
+use statemachine::{Entry, NodeId, Recorded, Replicated, Request, Stamp, cluster};
 use tokio::sync::{broadcast, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::blocking::Threads;
+use crate::consensus::propose::Carried;
 use crate::error::{Error, Fatal, MembershipRefusal};
 use crate::log::writer::LogCounters;
 use crate::net::{Identity, RefusalCounters};
 use crate::node::Node;
-use crate::propose::Carried;
-use crate::state::machine::Shared;
+use crate::node::boot::Boot;
+use crate::state::backup::Backup;
+use crate::state::view::View;
 use crate::status::Status;
-use crate::view::View;
+use crate::types::Runtime;
 
-pub(crate) use foresee::listed;
+pub use crate::consensus::propose::Committed;
+pub use crate::types::Endpoint;
 pub use membership::MemberChange;
 
 /// Between two attempts at something that fails while leadership changes.
@@ -42,34 +45,6 @@ pub enum Consistency {
     Linearizable,
     /// Sees what this node has applied. May be behind by any amount.
     Local,
-}
-
-/// Where a node is to be reached.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Endpoint {
-    /// Node-to-node port, `host:port`.
-    pub raft: String,
-    /// API port, `host:port`.
-    pub api: String,
-}
-
-/// A proposal that was committed and applied.
-#[derive(Clone, Debug)]
-pub struct Committed {
-    /// Its log index.
-    pub log_index: u64,
-    /// What came of it.
-    pub answer: Answer,
-}
-
-impl Committed {
-    /// All of the revision it got, rejections included. `None` for entries that get none.
-    pub fn unit(&self) -> Option<&Arc<Recorded>> {
-        match &self.answer {
-            Answer::Recorded(unit) => Some(unit),
-            Answer::Refused(_) | Answer::AlreadyHere | Answer::ReplicationRefused(_) | Answer::Cluster(_) => None,
-        }
-    }
 }
 
 /// A running member of a cluster. Cloning shares it. When done with, [`Handle::shutdown`] it:
@@ -85,11 +60,21 @@ impl std::fmt::Debug for Handle {
     }
 }
 
-impl Handle {
-    pub(crate) fn new(node: Node) -> Self {
-        Self { node: Arc::new(node) }
-    }
+/// Starts a node. It takes part in its cluster as soon as it is a member of one: call
+/// [`Handle::initialize`] on one node of a new cluster.
+///
+/// The future is boxed so that all of Raft is compiled here: the body of a plain one is compiled in the caller's crate.
+///
+/// # Errors
+/// Its stores cannot be opened, are damaged, or belong to another node.
+pub fn start(boot: Boot) -> BoxFuture<'static, Result<Handle, Fatal>> {
+    Box::pin(Runtime::scope(boot.seed, async move {
+        let node = Arc::new(Node::start(boot).await?);
+        Ok(Handle { node })
+    }))
+}
 
+impl Handle {
     /// This node.
     pub fn node(&self) -> NodeId {
         self.node.own.node
@@ -264,15 +249,14 @@ impl Handle {
         self.node.status.clone()
     }
 
-    /// The state store, and how it is read.
-    pub(crate) fn state_store(&self) -> Result<(Arc<Shared>, Threads), Error> {
+    /// Begins a backup of what this node has applied.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`]: there is no mesh yet, or the node is shutting down.
+    pub async fn backup(&self) -> Result<Backup, Error> {
         self.check_running()?;
-        Ok((self.node.machine.shared.clone(), self.node.config.threads))
-    }
-
-    /// This node's wall clock, ms since 1970.
-    pub(crate) fn wall_ms(&self) -> u64 {
-        self.node.proposer.clock.wall_ms()
+        let (shared, cluster) = (self.node.machine.shared.clone(), self.node.own.cluster.clone());
+        Backup::begin(shared, cluster, self.node.proposer.clock.wall_ms()).await
     }
 
     /// Has connections to other nodes made anew, with the certificate that is in use now.

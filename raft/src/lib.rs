@@ -11,63 +11,63 @@
 //! and sockets (`node`). The consensus library is an implementation detail: none of its types is
 //! visible outside. A node holds a [`Handle`] and nothing else.
 //!
+//! # Layers
+//!
+//! From the top down. A module imports only modules in the rows below its own; a house test refuses import circles.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `testing` | clusters inside one process |
+//! | [`handle`] | the interface for other crates |
+//! | `node` | builds, starts and stops the layers below |
+//! | `server`, [`status`], `offline` | requests of other nodes; status and watchdog; work on a stopped node's stores |
+//! | `consensus` | drives openraft: elections, leadership, proposals, reads, time-outs |
+//! | [`net`] | the node-to-node protocol and outgoing connections |
+//! | [`state`] | the applied state: history, views, snapshots, backups |
+//! | [`log`] | the Raft log |
+//! | [`engine`], `runtime` | the storage interface; tasks and threads |
+//! | `types`, [`error`], [`mod@env`] | openraft's type parameters; errors; clocks and connections |
+//!
 //! Start reading at [`Handle`], then [`start`].
 
-pub mod backup;
-pub mod checkup;
-pub mod config;
 pub mod engine;
 pub mod env;
 pub mod error;
 pub mod handle;
-pub mod health;
 pub mod log;
 pub mod net;
-pub mod propose;
-pub mod reads;
-pub mod rebuild;
-pub mod restore;
-pub mod single;
 pub mod state;
 pub mod status;
 #[cfg(feature = "simulation")]
 pub mod testing;
-pub mod timing;
-pub mod traces;
-pub mod view;
 
-mod blocking;
-mod campaign;
-mod checksum;
-mod contacts;
-mod fatal;
-mod format;
-mod lead;
-mod leader_check;
+mod consensus;
 mod node;
-mod purge;
-mod recovery;
-mod safeguards;
-mod settle;
-mod task;
-mod trouble;
+mod offline;
+mod runtime;
+mod server;
 mod types;
-mod watchdog;
 
-pub use backup::Backup;
-pub use blocking::Threads;
-pub use checkup::{Checkup, Vitals};
-pub use config::Config;
+pub use consensus::{checkup, config, propose, reads, timing};
+pub use offline::{restore, single};
+pub use runtime::traces;
+pub use state::{backup, health, rebuild, view};
+
+pub use consensus::checkup::Checkup;
+pub use consensus::config::Config;
+pub use consensus::propose::{Carried, Committed};
+pub use consensus::reads::ReadMode;
 pub use error::{Error, Fatal, FatalKind, Leader, MembershipRefusal};
-pub use handle::{Committed, Consistency, Endpoint, Handle, MemberChange};
-pub use health::{DiskSpace, Health, unfit_to_lead};
+pub use handle::{Consistency, Handle, MemberChange, start};
 pub use log::writer::LogCounters;
+pub use net::message::Vitals;
 pub use net::{Identity, JoinError, JoinRefusal, JoinRequest, RefusalCode, RefusalCounters};
-pub use node::{Boot, start};
-pub use propose::Carried;
-pub use reads::ReadMode;
-pub use rebuild::Rebuild;
-pub use safeguards::Safeguard;
-pub use status::{Member, Quorum, Role, Status, VoterChange};
-pub use trouble::Trouble;
-pub use view::View;
+pub use node::boot::Boot;
+pub use runtime::blocking::Threads;
+pub use runtime::safeguards::Safeguard;
+pub use state::backup::Backup;
+pub use state::health::{DiskSpace, Health, unfit_to_lead};
+pub use state::rebuild::Rebuild;
+pub use state::view::View;
+pub use status::{Member, Quorum, Role, Status, Trouble, VoterChange};
+pub use types::Endpoint;

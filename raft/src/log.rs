@@ -10,7 +10,6 @@ pub(crate) mod length;
 pub(crate) mod offline;
 pub(crate) mod open;
 pub(crate) mod reader;
-pub(crate) mod row;
 pub(crate) mod store;
 pub(crate) mod tail;
 pub(crate) mod writer;

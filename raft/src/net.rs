@@ -9,9 +9,9 @@
 //!
 //! A sender that this node does not know to be a member may ask to be taken in, and nothing else,
 //! until it has shown that it is one: this node's own membership may be behind ([`vouch`]).
+//!
+//! This module has the protocol and the dialling side. [`server`](crate::server) is the accepting side.
 
-pub(crate) mod append;
-pub(crate) mod client;
 pub(crate) mod conn;
 pub(crate) mod frame;
 #[cfg(test)]
@@ -19,15 +19,15 @@ pub(crate) mod frame;
 mod fuzz;
 #[cfg(test)]
 mod golden;
-mod greet;
 pub(crate) mod identity;
 pub(crate) mod join;
-mod keys;
+pub(crate) mod keys;
 pub(crate) mod life;
 pub(crate) mod link;
 pub(crate) mod message;
+pub(crate) mod pins;
 pub(crate) mod pool;
-pub(crate) mod server;
+pub(crate) mod refused_by;
 #[cfg(test)]
 #[allow(clippy::unwrap_used, clippy::expect_used)]
 mod tests;
@@ -38,7 +38,8 @@ pub(crate) mod vouch;
 use std::time::Duration;
 
 pub use identity::{Identity, RefusalCode, RefusalCounters};
-pub use join::{JoinError, JoinRefusal, JoinRequest};
+pub use join::{JoinError, JoinRequest};
+pub use message::JoinRefusal;
 
 /// Limits and deadlines of the transport.
 #[derive(Clone, Debug)]

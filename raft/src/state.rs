@@ -8,15 +8,22 @@
 //! new generation beside the current one and then that one row.
 
 pub(crate) mod apply;
+pub mod backup;
+pub(crate) mod generation;
+pub mod health;
 pub(crate) mod history;
 pub(crate) mod install;
 pub(crate) mod load;
 pub(crate) mod machine;
 pub(crate) mod prune;
 pub(crate) mod publish;
+pub mod rebuild;
 pub(crate) mod rows;
 pub mod scrub;
+pub(crate) mod shared;
 pub(crate) mod snapshot;
+pub(crate) mod snapshot_data;
+pub mod view;
 
 use std::time::Duration;
 

@@ -1,13 +1,15 @@
 //! What a node knows of its cluster's consensus at the moment.
 
+mod trouble;
+pub(crate) mod watchdog;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use statemachine::NodeId;
 
 use crate::error::{Fatal, Leader};
-use crate::rebuild::Rebuild;
-use crate::trouble::Trouble;
+use crate::state::rebuild::Rebuild;
 
 /// What a node is to its cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
@@ -160,5 +162,26 @@ impl Status {
     /// Whether this node leads.
     pub fn is_leader(&self) -> bool {
         self.role == Role::Leader
+    }
+}
+
+/// Why nothing can be committed now.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Trouble {
+    /// The cause, in one line.
+    pub reason: String,
+    /// The remedy, in one line.
+    pub hint: String,
+    /// The error of an attempt to reach a node that matters here, if any. It may name addresses.
+    pub error: Option<String>,
+}
+
+impl Trouble {
+    /// The cause, with the error.
+    pub fn detail(&self) -> String {
+        match &self.error {
+            Some(error) => format!("{} ({error})", self.reason),
+            None => self.reason.clone(),
+        }
     }
 }

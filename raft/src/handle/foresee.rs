@@ -15,7 +15,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use statemachine::NodeId;
 use tokio::time::{Instant, sleep};
 
-use crate::error::{Error, MembershipRefusal};
+use crate::error::{Error, MembershipRefusal, listed};
 use crate::handle::Handle;
 
 /// Between two looks at who answers.
@@ -129,12 +129,6 @@ fn lacks(voters: &BTreeSet<u64>, answering: &BTreeSet<u64>) -> Option<String> {
             listed(&silent)
         )
     })
-}
-
-/// `1, 2, 3`
-pub(crate) fn listed<'a>(nodes: impl IntoIterator<Item = &'a u64>) -> String {
-    let nodes: Vec<String> = nodes.into_iter().map(u64::to_string).collect();
-    nodes.join(", ")
 }
 
 #[cfg(test)]

@@ -9,11 +9,13 @@ use openraft::async_runtime::watch::WatchReceiver;
 use statemachine::{NodeId, Stamp, cluster};
 use tokio::time::{Instant, timeout_at};
 
-use crate::error::{Error, Leader, MembershipRefusal};
-use crate::handle::foresee::{Change, listed};
-use crate::handle::{Endpoint, Handle};
+use crate::consensus::raft::leader_of;
+use crate::error::{Error, Leader, MembershipRefusal, listed};
+use crate::handle::Handle;
+use crate::handle::foresee::Change;
 use crate::net::join::{self, JoinError, JoinRequest};
-use crate::node::leader_of;
+use crate::server::join::check_new;
+use crate::types::Endpoint;
 
 /// A change of members or leadership that somebody asks for.
 #[derive(Clone, Debug)]
@@ -46,7 +48,7 @@ impl Handle {
         self.check_leads()?;
         match change {
             MemberChange::Add(node, endpoint) => {
-                join::check_new(&self.node.raft, &self.node.publisher, node, &endpoint).map(|_| ())
+                check_new(&self.node.raft, &self.node.publisher, node, &endpoint).map(|_| ())
             }
             MemberChange::Promote(node) => self.foresee(Change::Add(node), deadline).await,
             MemberChange::Remove { node, force } => self.check_removal(node, force, deadline).await.map(|_| ()),
@@ -70,7 +72,7 @@ impl Handle {
     pub async fn add_learner(&self, node: NodeId, endpoint: Endpoint, deadline: Instant) -> Result<(), Error> {
         self.check_running()?;
         self.check_leads()?;
-        if !join::check_new(&self.node.raft, &self.node.publisher, node, &endpoint)? {
+        if !check_new(&self.node.raft, &self.node.publisher, node, &endpoint)? {
             return Ok(());
         }
         let change = ChangeMembers::AddNodes(BTreeMap::from([(node.0, endpoint)]));

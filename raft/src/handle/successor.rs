@@ -15,10 +15,10 @@ use tokio::time::{Instant, sleep};
 use crate::error::{Error, MembershipRefusal};
 use crate::handle::Handle;
 use crate::handle::membership::no_member;
-use crate::health::unfit_to_lead;
 use crate::net::NetError;
 use crate::net::message::{Lane, Message};
-use crate::safeguards::Safeguard;
+use crate::runtime::safeguards::Safeguard;
+use crate::state::health::unfit_to_lead;
 use crate::status::{Member, Role, Status};
 use crate::types::VoteRow;
 

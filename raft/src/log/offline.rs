@@ -2,11 +2,11 @@
 
 use openraft::entry::RaftEntry;
 
-use crate::checksum::seal;
+use crate::engine::checksum::seal;
 use crate::engine::{Batch, EngineError, Table};
-use crate::log::row::LogEntry;
 use crate::log::tail::{Tail, next};
 use crate::log::{key, meta};
+use crate::types::entry::LogEntry;
 use crate::types::{LogId, LogIdRow, Payload, log_id};
 use statemachine::codec::{self, Format};
 

@@ -8,15 +8,15 @@ use serde::de::DeserializeOwned;
 use statemachine::codec::{self, Format};
 use tokio::sync::mpsc;
 
-use crate::blocking::Threads;
-use crate::checksum::unseal;
+use crate::engine::checksum::unseal;
+use crate::engine::fatal::FatalLatch;
 use crate::engine::{Engine, EngineError, Table};
-use crate::fatal::FatalLatch;
 use crate::log::reader::{LogReader, decode};
 use crate::log::store::LogStore;
 use crate::log::tail::{Tail, next};
 use crate::log::writer::{LogCounters, LogWriter};
 use crate::log::{Limits, key, meta};
+use crate::runtime::blocking::Threads;
 use crate::types::{LogIdRow, VoteRow};
 
 /// Rows checked in one call to the engine.

@@ -11,12 +11,12 @@ use openraft::entry::RaftEntry;
 use openraft::storage::RaftLogReader;
 use parking_lot::Mutex;
 
-use crate::blocking::Threads;
+use crate::engine::fatal::FatalLatch;
 use crate::engine::{Engine, EngineError, Row, Table};
-use crate::fatal::FatalLatch;
 use crate::log::key;
-use crate::log::row::LogEntry;
 use crate::log::tail::Tail;
+use crate::runtime::blocking::Threads;
+use crate::types::entry::LogEntry;
 use crate::types::{TypeConfig, Vote};
 
 /// Rows taken from the engine in one call.

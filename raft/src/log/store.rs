@@ -95,7 +95,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn append<I>(&mut self, entries: I, done: IOFlushed<TypeConfig>) -> Result<(), io::Error>
     where
-        I: IntoIterator<Item = crate::log::row::LogEntry> + Send,
+        I: IntoIterator<Item = crate::types::entry::LogEntry> + Send,
         I::IntoIter: Send,
     {
         let (number, rows) = {

@@ -6,7 +6,7 @@ use openraft::entry::RaftEntry;
 use tokio::sync::watch;
 
 use crate::log::length::Length;
-use crate::log::row::LogEntry;
+use crate::types::entry::LogEntry;
 use crate::types::{LogId, Vote};
 
 /// The end of the log, in memory.

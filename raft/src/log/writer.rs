@@ -10,9 +10,9 @@ use parking_lot::Mutex;
 use statemachine::codec::{self, Format};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::checksum::seal;
+use crate::engine::checksum::seal;
+use crate::engine::fatal::FatalLatch;
 use crate::engine::{Batch, Durability, Engine, EngineError, Table};
-use crate::fatal::FatalLatch;
 use crate::log::tail::Tail;
 use crate::log::{Limits, key, meta};
 use crate::types::{LogId, LogIdRow, TypeConfig, Vote, VoteRow};

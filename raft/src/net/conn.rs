@@ -14,7 +14,7 @@ use crate::env::BoxStream;
 use crate::net::frame::{self, Frame};
 use crate::net::message::Message;
 use crate::net::{Limits, NetError};
-use crate::task::{AbortOnDrop, spawn};
+use crate::runtime::task::{AbortOnDrop, spawn};
 
 /// Pieces of frames are gathered up to this size.
 const WRITE_BUFFER_BYTES: usize = 64 << 10;

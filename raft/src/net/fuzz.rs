@@ -11,14 +11,14 @@ use openraft::entry::RaftEntry;
 use statemachine::cluster::Incarnation;
 use statemachine::codec::{self, Format};
 
-use crate::checksum::seal;
-use crate::log::row::LogEntry;
+use crate::engine::checksum::seal;
 use crate::net::frame::{self, Frame};
 use crate::net::golden::{current, messages};
 use crate::net::life::Life;
 use crate::net::message::Message;
 use crate::state::rows::Current;
 use crate::state::snapshot::{ChunkRow, decode_chunk, encode_chunk};
+use crate::types::entry::LogEntry;
 use crate::types::{Command, Membership, log_id};
 
 /// As many inputs as `./check` has time for.

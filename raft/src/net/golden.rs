@@ -11,15 +11,13 @@ use statemachine::Hash;
 use statemachine::cluster::Incarnation;
 use statemachine::codec::{self, Format};
 
-use crate::checkup::Vitals;
-use crate::log::row::LogEntry;
 use crate::net::frame::Frame;
 use crate::net::identity::RefusalCode;
-use crate::net::join::JoinRefusal;
 use crate::net::life::Life;
-use crate::net::message::{AppendOutcome, Lane, Message, Secret, TransferOutcome};
+use crate::net::message::{AppendOutcome, JoinRefusal, Lane, Message, Secret, TransferOutcome, Vitals};
 use crate::state::rows::Current;
 use crate::state::snapshot::{ChunkRow, encode_chunk};
+use crate::types::entry::LogEntry;
 use crate::types::{Command, LogIdRow, MembershipRow, StoredMembershipRow, VoteRow, log_id};
 
 pub(super) fn messages() -> Vec<Message> {

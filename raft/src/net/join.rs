@@ -1,221 +1,184 @@
-//! How a node that is no member becomes one: it asks, with the secret of a token that was made for it.
+//! Asks a cluster to admit this node, with the secret of a join token.
 
-mod ask;
-
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::future::Future;
 use std::time::Duration;
 
-use openraft::ChangeMembers;
-use openraft::async_runtime::watch::WatchReceiver;
-use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
-use statemachine::cluster::{self, InvitationRefused, Outcome};
-use statemachine::{Answer, NodeId, Stamp, audit};
-use tokio::time::{Instant, timeout_at};
+use statemachine::NodeId;
+use tokio::time::{Instant, sleep};
 
-use crate::error::{Error, MembershipRefusal};
-use crate::handle::Endpoint;
-use crate::net::message::{Message, Secret};
-use crate::node::{Raft, leader_of};
-use crate::propose::Proposer;
-use crate::state::publish::Publisher;
-
-pub(crate) use ask::ask;
-pub use ask::{JoinError, JoinRequest};
+use crate::error::Fatal;
+use crate::net::NetError;
+use crate::net::identity::RefusalCode;
+use crate::net::message::{JoinRefusal, Lane, Message, Secret};
+use crate::net::pins::Pins;
+use crate::net::pool::Pool;
+use crate::types::Endpoint;
 
 /// For the answer of one member: two changes are committed meanwhile.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// Longer addresses than a name with its port are not taken.
-const ADDRESS_BYTES_MAX: usize = 261;
-/// Longer secrets are not looked at.
-const SECRET_BYTES_MAX: usize = 64;
+pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
+/// Between two rounds over all members that are known.
+const PAUSE: Duration = Duration::from_millis(300);
 
-/// Why a cluster does not take a node in.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Hash, Serialize, Deserialize)]
-pub enum JoinRefusal {
-    /// Nobody invited it, or the secret is another.
-    TokenInvalid,
-    /// The token's time is over.
-    TokenExpired,
-    /// A node with other endpoints has used the token.
-    TokenUsed,
-    /// A member with its id has other endpoints.
-    MemberExists,
-    /// The node was removed for good.
-    NodeRemoved,
-    /// What it sent makes no sense.
-    Malformed,
+/// What a node needs to join.
+#[derive(Clone)]
+pub struct JoinRequest {
+    /// What its token proves it by.
+    pub secret: Vec<u8>,
+    /// Members, and where their node-to-node ports are. Only they are spoken to before this node has a membership.
+    pub members: Vec<(NodeId, String)>,
+    /// Where this node is to be reached.
+    pub own: Endpoint,
 }
 
-impl JoinRefusal {
-    /// The name by which it is documented.
-    pub fn code(self) -> &'static str {
-        match self {
-            Self::TokenInvalid => "join_token_invalid",
-            Self::TokenExpired => "join_token_expired",
-            Self::TokenUsed => "join_token_used",
-            Self::MemberExists => "member_exists",
-            Self::NodeRemoved => "node_removed",
-            Self::Malformed => "invalid_argument",
-        }
+impl std::fmt::Debug for JoinRequest {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "JoinRequest({:?} at {:?})", self.own, self.members)
     }
 }
 
-/// Whom a node without a membership speaks with; `None`: every node of its cluster.
-#[derive(Clone, Default)]
-pub(crate) struct Pins(Arc<Mutex<Option<BTreeSet<u64>>>>);
-
-impl Pins {
-    pub(crate) fn new(nodes: Option<&[NodeId]>) -> Self {
-        let nodes = nodes.map(|nodes| nodes.iter().map(|node| node.0).collect());
-        Self(Arc::new(Mutex::new(nodes)))
-    }
-
-    pub(crate) fn allows(&self, node: NodeId) -> bool {
-        self.0.lock().as_ref().is_none_or(|nodes| nodes.contains(&node.0))
-    }
-
-    /// Notes nodes that a pinned one vouches for.
-    fn add(&self, nodes: impl IntoIterator<Item = u64>) {
-        if let Some(pinned) = &mut *self.0.lock() {
-            pinned.extend(nodes);
-        }
-    }
+/// Why a node has not joined.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum JoinError {
+    /// The cluster does not take it in, and will not when asked again.
+    #[error("{}: {detail}", refusal.code())]
+    Refused {
+        /// Why.
+        refusal: JoinRefusal,
+        /// For people.
+        detail: String,
+    },
+    /// A member does not speak with this node, and will not when asked again.
+    #[error("node {node} refuses the connection ({code}): {detail}")]
+    Shut {
+        /// Which.
+        node: NodeId,
+        /// Why.
+        code: RefusalCode,
+        /// For people.
+        detail: String,
+    },
+    /// No leader answered in time. Asking again is right.
+    #[error("no leader took this node in in time; last: {last}")]
+    Late {
+        /// What the last attempt came to.
+        last: String,
+    },
+    /// The node has stopped itself.
+    #[error(transparent)]
+    Fatal(#[from] Fatal),
 }
 
-/// Whether a node is to be added: true for a new one, false for one that is a member with the same endpoints.
-///
-/// # Errors
-/// [`Error::Membership`]: there is a member with its id and other endpoints, or it was removed for good.
-pub(crate) fn check_new(raft: &Raft, state: &Publisher, node: NodeId, endpoint: &Endpoint) -> Result<bool, Error> {
-    if state.view().state().cluster.is_removed(node) {
-        let reason = format!("node {node} was removed for good: a new node needs a new id");
-        let measure = ("removed for good", "an id that was never used");
-        return Err(Error::membership(MembershipRefusal::NodeRemoved, reason, measure));
-    }
-    let metrics = raft.metrics();
-    let metrics = metrics.borrow_watched();
-    match metrics.membership_config.get_node(&node.0) {
-        None => Ok(true),
-        Some(known) if known == endpoint => Ok(false),
-        Some(Endpoint { raft, api }) => {
-            let reason = format!("node {node} is a member, with API {api} and Raft {raft}");
-            let measure = ("a member with other addresses", "no member");
-            Err(Error::membership(MembershipRefusal::MemberExists, reason, measure))
-        }
-    }
-}
-
-/// Takes in who asks, or says why not.
-pub(crate) async fn admit(
-    raft: &Raft,
-    proposer: &Proposer,
-    node: NodeId,
-    secret: Secret,
-    endpoint: Endpoint,
-) -> Result<Message, String> {
-    if raft.as_leader().is_err() {
-        let leader = leader_of(raft).filter(|(leader, _)| *leader != proposer.own.0);
-        let leader = leader.and_then(|(leader, at)| Some((leader, at?)));
-        return Ok(Message::JoinElsewhere { leader });
-    }
-    let deadline = Instant::now() + PATIENCE;
-    if let Err((refusal, detail)) = invited(raft, proposer, node, &secret, &endpoint, deadline).await? {
-        tracing::warn!(%node, ?refusal, detail, "a node that asks to join is refused");
-        return Ok(Message::JoinRefused { refusal, detail });
-    }
-    let change = ChangeMembers::AddNodes(BTreeMap::from([(node.0, endpoint)]));
-    // Changes nothing where it is a member by now.
-    match timeout_at(deadline, raft.change_membership(change, true)).await {
-        Ok(Ok(_)) => {}
-        Ok(Err(error)) => return Err(proposer.explain(error).to_string()),
-        Err(_) => return Err("adding the node took too long".to_owned()),
-    }
-    tracing::info!(%node, "a node has joined by invitation");
-    let metrics = raft.metrics();
-    let metrics = metrics.borrow_watched();
-    let members = metrics.membership_config.nodes().map(|(id, at)| (*id, at.clone()));
-    Ok(Message::Joined {
-        members: members.collect(),
-    })
-}
-
-type Judged = Result<(), (JoinRefusal, String)>;
-
-/// Makes use of a node's invitation: once, but as often as the same node asks.
-async fn invited(
-    raft: &Raft,
-    proposer: &Proposer,
-    node: NodeId,
-    secret: &Secret,
-    endpoint: &Endpoint,
+/// Asks one member after the other, until the leader has answered.
+pub(crate) async fn ask(
+    pool: &Pool,
+    pins: &Pins,
+    request: &JoinRequest,
     deadline: Instant,
-) -> Result<Judged, String> {
-    if let Err(why) = well_formed(secret, endpoint) {
-        return Ok(Err((JoinRefusal::Malformed, why)));
+    fatal: impl Future<Output = Fatal>,
+) -> Result<(), JoinError> {
+    tokio::select! {
+        done = rounds(pool, pins, request, deadline) => done,
+        fatal = fatal => Err(JoinError::Fatal(fatal)),
     }
-    let command = cluster::Command::AdmitNode {
-        stamp: Stamp::default(),
-        node,
-        secret: audit::fingerprint(&secret.0),
-        api: endpoint.api.clone(),
-        raft: endpoint.raft.clone(),
+}
+
+async fn rounds(pool: &Pool, pins: &Pins, request: &JoinRequest, deadline: Instant) -> Result<(), JoinError> {
+    let known = request.members.iter().map(|(node, raft)| (node.0, raft.clone()));
+    let mut known: BTreeMap<u64, String> = known.collect();
+    let mut last = "nobody was asked".to_owned();
+    loop {
+        let mut left = known.clone();
+        // Whoever is said to lead is asked next, and nobody twice in a round: two nodes may take each other for it.
+        let mut named = None;
+        while let Some((node, raft)) = named.take().or_else(|| left.pop_first()) {
+            if Instant::now() >= deadline {
+                return Err(JoinError::Late { last });
+            }
+            match ask_one(pool, (node, &raft), request, deadline).await? {
+                Heard::In(members) => {
+                    pins.add(members.into_iter().map(|(node, _)| node));
+                    return Ok(());
+                }
+                Heard::Leader(leader, raft) => {
+                    tracing::info!(node, leader, raft, "another node leads");
+                    last = format!("node {node} says that node {leader} at {raft} leads");
+                    pins.add([leader]);
+                    let is_new = known.insert(leader, raft.clone()).as_ref() != Some(&raft);
+                    if left.remove(&leader).is_some() || is_new {
+                        named = Some((leader, raft));
+                    }
+                }
+                Heard::Nothing(why) => {
+                    tracing::info!(node, raft, why, "not taken in yet");
+                    last = format!("node {node} at {raft}: {why}");
+                }
+            }
+        }
+        if Instant::now() + PAUSE >= deadline {
+            return Err(JoinError::Late { last });
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+enum Heard {
+    In(Vec<(u64, Endpoint)>),
+    /// Who leads, and its node-to-node port.
+    Leader(u64, String),
+    Nothing(String),
+}
+
+async fn ask_one(
+    pool: &Pool,
+    (node, raft): (u64, &str),
+    request: &JoinRequest,
+    deadline: Instant,
+) -> Result<Heard, JoinError> {
+    let deadline = deadline.min(Instant::now() + PATIENCE);
+    let at = Endpoint {
+        raft: raft.to_owned(),
+        api: String::new(),
     };
-    let committed = proposer.propose_cluster(command, deadline).await;
-    match committed.map_err(|e| e.to_string())?.answer {
-        Answer::Cluster(Outcome::Applied | Outcome::Unchanged) => {}
-        Answer::Cluster(Outcome::NodeRemoved) => {
-            let detail = format!("node {node} was removed for good");
-            return Ok(Err((JoinRefusal::NodeRemoved, detail)));
-        }
-        Answer::Cluster(Outcome::NotInvited(why)) => return Ok(Err(told(why, node))),
-        other => return Err(format!("the leader's state answered {other:?}")),
-    }
-    match check_new(raft, &proposer.publisher, node, endpoint) {
-        Ok(_) => Ok(Ok(())),
-        Err(Error::Membership { refusal, reason, .. }) => {
-            let refusal = match refusal {
-                MembershipRefusal::NodeRemoved => JoinRefusal::NodeRemoved,
-                _ => JoinRefusal::MemberExists,
-            };
-            Ok(Err((refusal, reason)))
-        }
-        Err(error) => Err(error.to_string()),
-    }
-}
-
-fn told(why: InvitationRefused, node: NodeId) -> (JoinRefusal, String) {
-    match why {
-        InvitationRefused::Unknown => (
-            JoinRefusal::TokenInvalid,
-            format!(
-                "this is not the token of an invitation of node {node}; a later invitation takes an earlier one's place"
-            ),
-        ),
-        InvitationRefused::Expired => (
-            JoinRefusal::TokenExpired,
-            format!("the time of this invitation of node {node} is over"),
-        ),
-        InvitationRefused::Used => (
-            JoinRefusal::TokenUsed,
-            format!("this invitation of node {node} was used already, with other endpoints"),
-        ),
+    let link = pool.link(node, &at, Lane::Control);
+    let message = Message::Join {
+        secret: Secret(request.secret.clone()),
+        endpoint: request.own.clone(),
+    };
+    let answer = match link.conn(deadline).await {
+        Ok(conn) => conn.request(message, Vec::new(), deadline).await,
+        Err(error) => Err(error),
+    };
+    match answer {
+        Ok(Message::Joined { members }) => Ok(Heard::In(members)),
+        Ok(Message::JoinElsewhere {
+            leader: Some((leader, at)),
+        }) => Ok(Heard::Leader(leader, at.raft)),
+        Ok(Message::JoinElsewhere { leader: None }) => Ok(Heard::Nothing("it knows no leader".to_owned())),
+        Ok(Message::JoinRefused { refusal, detail }) => Err(JoinError::Refused { refusal, detail }),
+        Ok(other) => Ok(Heard::Nothing(format!("it answered {other:?}"))),
+        Err(NetError::Refused { code, detail }) if !passes(code) => Err(JoinError::Shut {
+            node: NodeId(node),
+            code,
+            detail,
+        }),
+        Err(error) => Ok(Heard::Nothing(error.to_string())),
     }
 }
 
-fn well_formed(secret: &Secret, endpoint: &Endpoint) -> Result<(), String> {
-    if secret.0.is_empty() || secret.0.len() > SECRET_BYTES_MAX {
-        return Err(format!("a secret of {} bytes", secret.0.len()));
+/// Whether who was refused so may be let in a moment later, or by another.
+fn passes(code: RefusalCode) -> bool {
+    match code {
+        RefusalCode::TooMany | RefusalCode::WrongTarget | RefusalCode::NotPinned | RefusalCode::NotAMember => true,
+        RefusalCode::NoCertificate
+        | RefusalCode::NotANode
+        | RefusalCode::ForeignMesh
+        | RefusalCode::ForeignCluster
+        | RefusalCode::WrongNode
+        | RefusalCode::Removed
+        | RefusalCode::Protocol
+        | RefusalCode::Expired
+        | RefusalCode::OldKey
+        | RefusalCode::StaleDirectory => false,
     }
-    for address in [&endpoint.api, &endpoint.raft] {
-        let port = address.rsplit_once(':').and_then(|(host, port)| {
-            let plain = !host.is_empty() && host.chars().all(|c| c.is_ascii_graphic());
-            plain.then(|| port.parse::<u16>().ok()).flatten()
-        });
-        if address.len() > ADDRESS_BYTES_MAX || port.is_none_or(|port| port == 0) {
-            return Err("an endpoint that is no host:port".to_owned());
-        }
-    }
-    Ok(())
 }

@@ -28,7 +28,7 @@ impl Lives {
 ///
 /// # Errors
 /// Why it may not.
-pub(super) fn may_propose(
+pub(crate) fn may_propose(
     feature_level: u32,
     node: NodeId,
     shown: Option<MemberKey>,

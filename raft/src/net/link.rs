@@ -8,17 +8,16 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::env::{BoxStream, Clock, Dial, PeerIdentity, Purpose, Target};
-use crate::handle::Endpoint;
 use crate::net::conn::Conn;
 use crate::net::frame::{self, Frame, HELLO_BYTES_MAX};
 use crate::net::identity::{Identity, RefusalCode, node_of, still_good};
 use crate::net::life::{Life, Lives};
 use crate::net::message::{Lane, Message};
-use crate::net::pool::RefusedBy;
+use crate::net::refused_by::RefusedBy;
 use crate::net::version::SPOKEN;
-use crate::net::vouch;
-use crate::net::{Limits, NetError};
-use crate::task::{AbortOnDrop, spawn_seeded};
+use crate::net::{Limits, NetError, vouch};
+use crate::runtime::task::{AbortOnDrop, spawn_seeded};
+use crate::types::Endpoint;
 
 const BACKOFF_FIRST: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
@@ -237,7 +236,7 @@ impl Dialer {
                     tracing::warn!(node = to, %code, detail, "this node does not speak with another");
                     NetError::Unreachable(format!("it is not spoken to ({code}): {detail}"))
                 })?;
-                if let Some(answer) = vouch::answer(self, to, question) {
+                if let Some(answer) = vouch::answer(&self.lives, self.own.node, to, question) {
                     frame::write(stream, &Frame::new(0, answer)).await.map_err(lost)?;
                 }
                 stream.flush().await.map_err(lost)

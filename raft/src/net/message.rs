@@ -9,12 +9,9 @@ use serde::{Deserialize, Serialize};
 use statemachine::Hash;
 use statemachine::codec::{self, Format};
 
-use crate::checkup::Vitals;
-use crate::handle::Endpoint;
 use crate::net::identity::RefusalCode;
-use crate::net::join::JoinRefusal;
 use crate::state::rows::Current;
-use crate::types::{LogIdRow, VoteRow};
+use crate::types::{Endpoint, LogIdRow, VoteRow};
 
 /// Number of variants of [`Message`].
 const MESSAGES: u32 = 28;
@@ -193,6 +190,56 @@ pub(crate) enum TransferOutcome {
         expected: Option<LogIdRow>,
         actual: Option<LogIdRow>,
     },
+}
+
+/// A node's report of its own health.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Vitals {
+    /// Its wall clock when it was asked, ms since 1970.
+    pub wall_ms: u64,
+    /// How long it took to answer, on its own monotonic clock.
+    pub held_ms: u64,
+    /// Its digest at the revision that was asked about. `None` where it is behind, or that is too long ago.
+    pub digest: Option<Hash>,
+    /// The last revision that it has applied; 0 while it is being rebuilt, since it has no vote until then.
+    pub revision: u64,
+    /// What is left on its disk. `None` before it was measured.
+    pub free_bytes: Option<u64>,
+    /// Whether that is too little.
+    pub short: bool,
+    /// What it has found to be wrong with its own state.
+    pub corrupt: Option<String>,
+}
+
+/// Why a cluster does not take a node in.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Hash, Serialize, Deserialize)]
+pub enum JoinRefusal {
+    /// Nobody invited it, or the secret is another.
+    TokenInvalid,
+    /// The token's time is over.
+    TokenExpired,
+    /// A node with other endpoints has used the token.
+    TokenUsed,
+    /// A member with its id has other endpoints.
+    MemberExists,
+    /// The node was removed for good.
+    NodeRemoved,
+    /// What it sent makes no sense.
+    Malformed,
+}
+
+impl JoinRefusal {
+    /// The name by which it is documented.
+    pub fn code(self) -> &'static str {
+        match self {
+            Self::TokenInvalid => "join_token_invalid",
+            Self::TokenExpired => "join_token_expired",
+            Self::TokenUsed => "join_token_used",
+            Self::MemberExists => "member_exists",
+            Self::NodeRemoved => "node_removed",
+            Self::Malformed => "invalid_argument",
+        }
+    }
 }
 
 #[cfg(test)]

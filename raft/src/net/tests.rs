@@ -22,7 +22,7 @@ use crate::net::NetError;
 use crate::net::life::Lives;
 use crate::net::link::{Dialer, Link};
 use crate::net::message::{Lane, Message};
-use crate::net::pool::RefusedBy;
+use crate::net::refused_by::RefusedBy;
 use crate::testing::{Disks, Network, SystemClock, endpoint, identity, start_node};
 use crate::types::{LogIdRow, VoteRow};
 use crate::{Config, Endpoint, Error, Handle};

@@ -11,9 +11,9 @@ use crate::net::link::Link;
 use crate::net::message::Message;
 use crate::net::{Limits, NetError};
 use crate::state::install::{Stage, StageError, Staged};
-use crate::state::machine::Shared;
 use crate::state::rows::Current;
-use crate::state::snapshot::{Content, SnapshotData};
+use crate::state::shared::Shared;
+use crate::state::snapshot_data::{Content, SnapshotData};
 use crate::types::{Vote, VoteRow};
 
 /// Why a snapshot was not sent.

@@ -9,13 +9,14 @@ use openraft::storage::ApplyResponder;
 use statemachine::codec::{self, Format};
 use statemachine::{Answer, Entry, FEATURE_LEVEL, Recorded, State};
 
-use crate::checksum::seal;
+use crate::engine::checksum::seal;
 use crate::engine::{Batch, Durability, Engine, EngineError, Table};
 use crate::env::Clock;
-use crate::log::row::LogEntry;
-use crate::state::history::{Generation, History};
+use crate::state::generation::Generation;
+use crate::state::history::History;
 use crate::state::publish::Publisher;
 use crate::state::rows::{CURRENT, Current, TABLES, engine_table, full_key, generation_range};
+use crate::types::entry::LogEntry;
 use crate::types::{LogId, Reply, StoredMembership, StoredMembershipRow, TypeConfig};
 
 /// The state as it is being applied to.

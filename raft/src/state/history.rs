@@ -9,19 +9,9 @@ use statemachine::rows::{history_key, index_key, index_revision};
 use statemachine::{Hash, Record, Recorded, Revision};
 
 use crate::engine::{Engine, EngineError, KeyRange, Table};
+use crate::state::generation::Generation;
 use crate::state::load::each;
-use crate::state::prune::Pruned;
 use crate::state::rows::{full_key, value};
-
-/// A generation of rows. As long as somebody holds it, its rows are kept.
-#[derive(Debug)]
-pub(crate) struct Generation(pub u32, pub Pruned);
-
-impl Generation {
-    pub(crate) fn new(number: u32) -> Self {
-        Self(number, Pruned::default())
-    }
-}
 
 /// The history of one generation.
 #[derive(Clone)]

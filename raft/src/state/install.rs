@@ -7,13 +7,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use statemachine::State;
 
-use crate::checksum::seal;
+use crate::engine::checksum::seal;
 use crate::engine::{Batch, Durability, EngineError, Table};
 use crate::state::apply::Applier;
-use crate::state::history::Generation;
+use crate::state::generation::Generation;
 use crate::state::load;
-use crate::state::machine::Shared;
 use crate::state::rows::{CURRENT, Current, full_key};
+use crate::state::shared::Shared;
 use crate::state::snapshot::{Outgoing, decode_chunk, table_of};
 use crate::types::{LogId, SnapshotMeta, StoredMembership};
 

@@ -4,42 +4,20 @@
 //! Nothing has to be remembered for it. The floor is part of the state, and what is left below it is what the first rows
 //! of the history say; a process that starts goes on where the last one stopped.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 use statemachine::rows::{history_key, index_key, index_revision};
 use statemachine::{Recorded, Revision};
 
-use crate::blocking::Threads;
 use crate::engine::{Batch, Durability, Engine, EngineError, Table};
-use crate::state::history::Generation;
-use crate::state::machine::Shared;
+use crate::runtime::blocking::Threads;
+use crate::state::generation::Generation;
 use crate::state::rows::{bare_key, full_key, value};
+use crate::state::shared::Shared;
 
 /// Revisions that are removed by one write.
 const BATCH_REVISIONS: usize = 64;
-
-/// How far history has been let go of in one generation of rows.
-#[derive(Debug, Default)]
-pub(crate) struct Pruned {
-    /// Rows below this revision may be gone from the disk.
-    begun: AtomicU64,
-    /// Rows below this revision are known to be gone.
-    done: AtomicU64,
-    busy: AtomicBool,
-}
-
-impl Pruned {
-    /// The oldest revision whose rows are certainly there. Asked after a read: what was read is whole where it begins here
-    /// or later.
-    pub(crate) fn oldest(&self) -> Revision {
-        Revision(self.begun.load(Ordering::SeqCst))
-    }
-
-    fn begin(&self, floor: Revision) {
-        self.begun.fetch_max(floor.0, Ordering::SeqCst);
-    }
-}
 
 impl Shared {
     /// Begins to remove what is below the floor, if anything is.

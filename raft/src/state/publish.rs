@@ -6,10 +6,10 @@ use arc_swap::ArcSwap;
 use statemachine::{Recorded, State};
 use tokio::sync::{broadcast, watch};
 
+use crate::runtime::traces::Traces;
 use crate::state::history::History;
-use crate::traces::Traces;
+use crate::state::view::{Published, View};
 use crate::types::LogId;
-use crate::view::{Published, View};
 
 /// Where readers look.
 #[derive(Clone)]

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use statemachine::codec::{self, Format};
 use statemachine::rows::Table as StateTable;
 
-use crate::checksum::{seal, unseal};
+use crate::engine::checksum::{seal, unseal};
 use crate::engine::{EngineError, KeyRange, Table};
 use crate::types::{LogIdRow, StoredMembershipRow};
 

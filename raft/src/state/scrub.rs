@@ -11,11 +11,11 @@ use statemachine::rows::Table as StateTable;
 use statemachine::{Mismatch, Revision, Tally};
 use tokio::time::sleep;
 
-use crate::blocking::Threads;
 use crate::engine::{EngineError, KeyRange, Table, Visit};
-use crate::health::Health;
-use crate::state::machine::Shared;
+use crate::runtime::blocking::Threads;
+use crate::state::health::Health;
 use crate::state::rows::{CURRENT, Current, TABLES, bare_key, generation_range, value};
+use crate::state::shared::Shared;
 
 /// How the scrub goes about its work.
 #[derive(Clone, Copy, Debug)]

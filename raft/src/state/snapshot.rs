@@ -8,41 +8,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use openraft::RaftSnapshotBuilder;
-use openraft::storage::Snapshot;
 use serde::{Deserialize, Serialize};
 use statemachine::Revision;
 use statemachine::codec::{self, Format};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::blocking::Threads;
-use crate::checksum::{seal, unseal};
+use crate::engine::checksum::{seal, unseal};
 use crate::engine::{Engine, EngineError, Table, Visit};
-use crate::handle::Endpoint;
-use crate::rebuild::Hold;
-use crate::state::install::Staged;
-use crate::state::machine::Shared;
+use crate::runtime::blocking::Threads;
 use crate::state::prune::is_kept;
+use crate::state::rebuild::Hold;
 use crate::state::rows::{Current, TABLES, bare_key, generation_range, value};
-use crate::types::{CommittedLeaderId, SnapshotMeta, TypeConfig};
 
 /// Chunks that wait for the network.
 const CHUNKS_READY: usize = 4;
-
-/// A snapshot as openraft hands it around.
-pub(crate) type StateSnapshot = Snapshot<CommittedLeaderId, u64, Endpoint, SnapshotData>;
-
-/// The content of a snapshot: on its way out, or arrived.
-pub struct SnapshotData(pub(crate) Content);
-
-pub(crate) enum Content {
-    /// To be read, chunk by chunk.
-    Outgoing(Outgoing),
-    /// Written beside the current state, complete.
-    Staged(Box<Staged>),
-    /// Known to be possible; nothing was read for it.
-    Described,
-}
 
 /// A snapshot being read.
 pub(crate) struct Outgoing {
@@ -53,16 +32,6 @@ pub(crate) struct Outgoing {
     pub hold: Hold,
     /// Bytes of all its rows, roughly.
     pub total_bytes: u64,
-}
-
-impl std::fmt::Debug for SnapshotData {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self.0 {
-            Content::Outgoing(_) => "an outgoing snapshot",
-            Content::Staged(_) => "a staged snapshot",
-            Content::Described => "a snapshot's description",
-        })
-    }
 }
 
 /// A piece of a snapshot on its way out.
@@ -255,26 +224,5 @@ fn flow(wanted: bool) -> ControlFlow<()> {
         ControlFlow::Continue(())
     } else {
         ControlFlow::Break(())
-    }
-}
-
-/// Makes openraft's snapshots: flushes the state store, so that the log may be purged up to what
-/// was applied before. No content is read for it: that is done when somebody needs it.
-pub struct Builder {
-    pub(crate) shared: Arc<Shared>,
-    pub(crate) meta: SnapshotMeta,
-}
-
-impl RaftSnapshotBuilder<TypeConfig> for Builder {
-    type SnapshotData = SnapshotData;
-
-    async fn build_snapshot(&mut self) -> Result<StateSnapshot, io::Error> {
-        // The rows up to `meta` were written before this builder was made: a flush covers them.
-        self.shared.flush().await?;
-        self.shared.snapshot_made();
-        Ok(Snapshot {
-            meta: self.meta.clone(),
-            snapshot: SnapshotData(Content::Described),
-        })
     }
 }

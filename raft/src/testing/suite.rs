@@ -7,10 +7,10 @@ use openraft::async_runtime::AsyncRuntime;
 use openraft::errors::ErrorSource;
 use openraft::testing::log::{StoreBuilder, Suite};
 
-use crate::blocking::Threads;
-use crate::fatal::FatalLatch;
+use crate::engine::fatal::FatalLatch;
 use crate::log::store::LogStore;
-use crate::node::run_writer;
+use crate::node::open::run_writer;
+use crate::runtime::blocking::Threads;
 use crate::state::machine::StateMachine;
 use crate::testing::{Engines, SystemClock};
 use crate::types::{Runtime, TypeConfig};

@@ -9,7 +9,7 @@ use super::{Line, World, register, until};
 use crate::engine::{Engine, Table};
 use crate::net::NetError;
 use crate::net::message::{Lane, Message};
-use crate::rebuild::Rebuilds;
+use crate::state::rebuild::Rebuilds;
 use crate::state::rows::{CURRENT, Current};
 use crate::state::snapshot::export;
 use crate::testing::{Disks, config, identity};

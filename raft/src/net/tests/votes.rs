@@ -81,7 +81,10 @@ async fn follower_votes_for_another_only_once_its_leader_cannot_count_on_it() {
     until_granted(&line, candidate(other, term + 10), long(term)).await;
     let (after, lease) = (last_heard.elapsed(), world.config.election_timeout_max);
     assert!(after >= lease, "{after:?}");
-    assert!(after < crate::timing::unconfirmed_after_max(lease), "{after:?}");
+    assert!(
+        after < crate::consensus::timing::unconfirmed_after_max(lease),
+        "{after:?}"
+    );
 }
 
 async fn until_granted(line: &super::Line, vote: VoteRow, last: Option<LogIdRow>) {

@@ -1,0 +1,16 @@
+//! Drives openraft: elections, leadership, proposals, reads and log compaction, with their settings and time-outs.
+
+pub(crate) mod campaign;
+pub mod checkup;
+pub(crate) mod client;
+pub mod config;
+pub(crate) mod contacts;
+pub(crate) mod lead;
+pub(crate) mod leader_check;
+pub mod propose;
+pub(crate) mod purge;
+pub(crate) mod raft;
+pub mod reads;
+pub(crate) mod recovery;
+pub(crate) mod settle;
+pub mod timing;

@@ -1,0 +1,265 @@
+//! How the other members answer this node: round trips, and what they say of themselves.
+//!
+//! Every node asks every other member for its vitals once a second, whether there is a leader or not. So each knows whom it
+//! reaches, and a node that the others refuse, because it was removed or its data is an old copy, learns why.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use openraft::async_runtime::watch::WatchReceiver;
+use parking_lot::Mutex;
+use statemachine::{NodeId, Revision};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+
+use crate::consensus::raft::Raft;
+use crate::net::NetError;
+use crate::net::message::{Lane, Message, Vitals};
+use crate::net::pool::Pool;
+use crate::types::Endpoint;
+
+/// Between two questions to a member.
+const PERIOD: Duration = Duration::from_secs(1);
+/// Between two questions to a member that was not reached or has no vote: either may be over at any moment...
+const AGAIN_PERIOD: Duration = Duration::from_millis(200);
+/// ...and how often it is asked within one [`PERIOD`].
+const AGAIN_QUESTIONS: usize = 4;
+/// For an answer. The connection is given up without one: the network may have lost it.
+const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+/// A member that answered longer ago is silent.
+pub(crate) const SILENT_AFTER: Duration = Duration::from_millis(2_500);
+/// Round trips that are remembered of a member: a shorter one counts once it is in half of them.
+const ROUND_TRIPS: usize = 7;
+
+/// One member, as this node reaches it.
+#[derive(Clone, Debug, Default)]
+struct Contact {
+    voter: bool,
+    answered: Option<Instant>,
+    round_trips: VecDeque<Duration>,
+    /// Its last report of itself. `None` before the first.
+    vitals: Option<Vitals>,
+    /// Why it was not reached the last time.
+    error: Option<String>,
+}
+
+impl Contact {
+    /// Returns true if the member reported that it holds nothing of the mesh yet.
+    fn is_rebuilt(&self) -> bool {
+        self.vitals.as_ref().is_some_and(|vitals| vitals.revision == 0)
+    }
+
+    fn answers(&self) -> bool {
+        self.answered.is_some_and(|at| at.elapsed() <= SILENT_AFTER)
+    }
+
+    /// The median, which a single slow answer does not move. Two slow answers in a row do: the distance may have grown.
+    fn round_trip(&self) -> Option<Duration> {
+        let mut sorted: Vec<Duration> = self.round_trips.iter().copied().collect();
+        sorted.sort_unstable();
+        let median = sorted.get(sorted.len() / 2).copied();
+        median.max(self.round_trips.iter().rev().take(2).min().copied())
+    }
+}
+
+/// The other members by node.
+#[derive(Debug, Default)]
+pub(crate) struct Contacts(Mutex<BTreeMap<u64, Contact>>);
+
+impl Contacts {
+    /// The round trip to the nearest majority of the voters. If too few answer, to the farthest that does; zero if none
+    /// was measured.
+    pub(crate) fn round_trip(&self) -> Duration {
+        let contacts = self.0.lock();
+        let voters = || contacts.values().filter(|contact| contact.voter);
+        let mut answering: Vec<Duration> = voters()
+            .filter(|contact| contact.answers())
+            .filter_map(Contact::round_trip)
+            .collect();
+        answering.sort_unstable();
+        // This node is one of the majority.
+        let others_needed = voters().count().div_ceil(2);
+        let farthest = others_needed.min(answering.len()).checked_sub(1);
+        farthest.map_or(Duration::ZERO, |at| answering[at])
+    }
+
+    /// The median round trip to a member.
+    pub(crate) fn round_trip_to(&self, node: u64) -> Option<Duration> {
+        self.0.lock().get(&node).and_then(Contact::round_trip)
+    }
+
+    /// Time since a member last answered.
+    pub(crate) fn silence(&self, node: u64) -> Option<Duration> {
+        self.0.lock().get(&node)?.answered.map(|at| at.elapsed())
+    }
+
+    /// The members that answer.
+    pub(crate) fn answering(&self) -> BTreeSet<u64> {
+        let contacts = self.0.lock();
+        let answering = contacts.iter().filter(|(_, contact)| contact.answers());
+        answering.map(|(node, _)| *node).collect()
+    }
+
+    /// The members that said that they hold nothing of the mesh yet, although this node does: they are being rebuilt, and have
+    /// no vote until then. `own`: the last revision that this node has applied.
+    pub(crate) fn empty(&self, own: Revision) -> BTreeSet<u64> {
+        if own == Revision(0) {
+            return BTreeSet::new();
+        }
+        let contacts = self.0.lock();
+        let empty = contacts.iter().filter(|(_, contact)| contact.is_rebuilt());
+        empty.map(|(node, _)| *node).collect()
+    }
+
+    /// Why a member is unfit to lead, by its own report. The text goes behind the member's name.
+    pub(crate) fn unfit(&self, node: u64) -> Option<&'static str> {
+        let contacts = self.0.lock();
+        let vitals = contacts.get(&node)?.vitals.as_ref()?;
+        match (&vitals.corrupt, vitals.short) {
+            (Some(_), _) => Some("cannot rely on its state"),
+            (None, true) => Some("is short of disk space"),
+            (None, false) => None,
+        }
+    }
+
+    /// Why a member was not reached, if it is silent.
+    pub(crate) fn error(&self, node: u64) -> Option<String> {
+        let contacts = self.0.lock();
+        let contact = contacts.get(&node).filter(|contact| !contact.answers())?;
+        contact.error.clone()
+    }
+
+    /// Asks the members until the task is ended.
+    pub(crate) async fn run(self: Arc<Self>, own: NodeId, raft: Raft, pool: Pool) {
+        let mut period = interval(PERIOD);
+        period.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut asked = FuturesUnordered::new();
+        let mut waiting = BTreeSet::new();
+        loop {
+            tokio::select! {
+                biased;
+                Some(node) = asked.next(), if !asked.is_empty() => {
+                    waiting.remove(&node);
+                }
+                _ = period.tick() => for (node, endpoint) in self.members(own, &raft) {
+                    if waiting.insert(node) {
+                        asked.push(self.ask(&pool, node, endpoint));
+                    }
+                },
+            }
+        }
+    }
+
+    /// The members of now. Others are forgotten.
+    fn members(&self, own: NodeId, raft: &Raft) -> Vec<(u64, Endpoint)> {
+        let metrics = raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let membership = metrics.membership_config.membership();
+        let voters: BTreeSet<u64> = membership.voter_ids().collect();
+        let others = membership.nodes().filter(|(node, _)| **node != own.0);
+        let others: Vec<_> = others.map(|(node, endpoint)| (*node, endpoint.clone())).collect();
+        let mut contacts = self.0.lock();
+        contacts.retain(|node, _| others.iter().any(|(other, _)| other == node));
+        for (node, _) in &others {
+            contacts.entry(*node).or_default().voter = voters.contains(node);
+        }
+        others
+    }
+
+    /// Asks one member, and returns it.
+    async fn ask(&self, pool: &Pool, node: u64, endpoint: Endpoint) -> u64 {
+        for _ in 0..AGAIN_QUESTIONS {
+            self.ask_once(pool, node, &endpoint).await;
+            let is_well = |contact: &Contact| contact.error.is_none() && !contact.is_rebuilt();
+            if self.0.lock().get(&node).is_none_or(is_well) {
+                break;
+            }
+            sleep(AGAIN_PERIOD).await;
+        }
+        node
+    }
+
+    async fn ask_once(&self, pool: &Pool, node: u64, endpoint: &Endpoint) {
+        let deadline = Instant::now() + ANSWER_WITHIN;
+        let link = pool.link(node, endpoint, Lane::Control);
+        let answer = match link.conn(deadline).await {
+            Ok(conn) => {
+                let sent = Instant::now();
+                // No revision is waited for, so the answer comes at once. Every release understands it.
+                let answer = conn
+                    .request(Message::Checkup { revision: 0 }, Vec::new(), deadline)
+                    .await;
+                answer.map(|answer| (sent, Some(answer))).or_else(|error| match error {
+                    // A node that does not know this one as a member yet answers all the same.
+                    NetError::Remote(_) => Ok((sent, None)),
+                    error => Err(error),
+                })
+            }
+            Err(error) => Err(error),
+        };
+        if let Some(contact) = self.0.lock().get_mut(&node) {
+            match answer {
+                Ok((sent, answer)) => contact.note(sent, answer),
+                Err(error) => contact.error = Some(error.to_string()),
+            }
+        }
+    }
+}
+
+impl Contact {
+    fn note(&mut self, sent: Instant, answer: Option<Message>) {
+        let now = Instant::now();
+        if self.round_trips.len() == ROUND_TRIPS {
+            self.round_trips.pop_front();
+        }
+        self.round_trips.push_back(now - sent);
+        self.answered = Some(now);
+        self.error = None;
+        self.vitals = match answer {
+            Some(Message::CheckedUp(vitals)) => Some(vitals),
+            _ => None,
+        };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn contacts(round_trips_ms: &[&[u64]]) -> Contacts {
+        let contact = |samples: &&[u64]| Contact {
+            voter: true,
+            answered: (!samples.is_empty()).then(Instant::now),
+            round_trips: samples.iter().map(|ms| Duration::from_millis(*ms)).collect(),
+            ..Contact::default()
+        };
+        let nodes = (2..).zip(round_trips_ms.iter().map(contact));
+        Contacts(Mutex::new(nodes.collect()))
+    }
+
+    #[tokio::test]
+    async fn round_trip_is_that_of_the_nearest_majority() {
+        let ms = |round_trips: &[&[u64]]| contacts(round_trips).round_trip().as_millis();
+        assert_eq!(ms(&[]), 0);
+        assert_eq!(ms(&[&[], &[]]), 0, "nothing is measured yet");
+        assert_eq!(ms(&[&[1], &[200]]), 1, "two of three voters are near");
+        assert_eq!(ms(&[&[], &[200]]), 200, "the near one is down");
+        assert_eq!(ms(&[&[1], &[2], &[200], &[210]]), 2);
+        assert_eq!(ms(&[&[1], &[], &[200], &[]]), 200);
+        assert_eq!(
+            ms(&[&[1], &[1], &[200]]),
+            1,
+            "two others and this node are three of four"
+        );
+    }
+
+    #[tokio::test]
+    async fn one_slow_answer_does_not_count_and_a_lasting_change_does() {
+        let median = |samples: &[u64]| contacts(&[samples]).round_trip_to(2).map(|time| time.as_millis());
+        assert_eq!(median(&[2, 2, 900, 2, 2]), Some(2));
+        assert_eq!(median(&[2, 2, 2, 2, 2, 200, 300]), Some(200));
+        assert_eq!(median(&[200, 200, 200, 2, 2, 2, 2]), Some(2));
+    }
+}

@@ -1,0 +1,108 @@
+//! Checks that the leader which this node follows can serve.
+//!
+//! A follower hears the heartbeats of a leader, and not whether a majority answers them. So it asks the leader for a read
+//! index once a second, as a linearizable read does.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::ServerState;
+use openraft::async_runtime::watch::WatchReceiver;
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
+
+use crate::consensus::campaign::Heard;
+use crate::consensus::raft::Raft;
+use crate::consensus::reads::Reads;
+use crate::consensus::timing::Timing;
+use crate::error::Error;
+
+/// Between an answer and the next question.
+const PERIOD: Duration = Duration::from_secs(1);
+/// A leader that has refused for less may have been busy, or only just elected.
+const FAILS_AFTER: Duration = Duration::from_secs(5);
+
+/// Since when a leader has answered with errors only.
+#[derive(Debug)]
+struct Failing {
+    leader: u64,
+    since: Instant,
+    error: String,
+}
+
+/// Result of the checks.
+#[derive(Debug, Default)]
+pub(crate) struct LeaderCheck(Mutex<Option<Failing>>);
+
+impl LeaderCheck {
+    /// The leader that has not served for a while, and its last error.
+    pub(crate) fn failing(&self) -> Option<(u64, String)> {
+        let failing = self.0.lock();
+        let failing = failing
+            .as_ref()
+            .filter(|failing| failing.since.elapsed() >= FAILS_AFTER)?;
+        Some((failing.leader, failing.error.clone()))
+    }
+
+    /// Asks the leader until the task is ended. One that is not heard from is not asked: that says nothing of a majority.
+    pub(crate) async fn run(self: Arc<Self>, raft: Raft, reads: Reads, heard: Arc<Heard>, timing: Arc<Timing>) {
+        loop {
+            sleep(PERIOD).await;
+            let leader = {
+                let metrics = raft.metrics();
+                let metrics = metrics.borrow_watched();
+                let hears = heard.silence() <= timing.unconfirmed_after();
+                metrics
+                    .current_leader
+                    .filter(|_| hears && metrics.state != ServerState::Leader)
+            };
+            let outcome = match leader {
+                Some(leader) => reads
+                    .index(Instant::now() + timing.answer() * 2)
+                    .await
+                    .map_err(|error| (leader, error)),
+                None => Ok(0),
+            };
+            self.note(outcome.map(drop));
+        }
+    }
+
+    fn note(&self, outcome: Result<(), (u64, Error)>) {
+        let mut failing = self.0.lock();
+        match outcome {
+            // A queue that is full says nothing of the leader.
+            Ok(()) | Err((_, Error::Overloaded { .. })) => *failing = None,
+            Err((leader, error)) => {
+                let before = failing.take().filter(|failing| failing.leader == leader);
+                *failing = Some(Failing {
+                    leader,
+                    since: before.map_or_else(Instant::now, |failing| failing.since),
+                    error: error.to_string(),
+                });
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn leader_fails_only_after_errors_without_any_answer() {
+        let check = LeaderCheck::default();
+        let refused = |leader| Err((leader, Error::unavailable("no majority")));
+        check.note(refused(1));
+        tokio::time::advance(FAILS_AFTER / 2).await;
+        assert_eq!(check.failing(), None);
+        check.note(Ok(()));
+        check.note(refused(1));
+        tokio::time::advance(FAILS_AFTER / 2).await;
+        check.note(refused(2));
+        tokio::time::advance(FAILS_AFTER / 2).await;
+        assert_eq!(check.failing(), None, "it is another leader");
+        tokio::time::advance(FAILS_AFTER / 2).await;
+        let (leader, error) = check.failing().unwrap_or_default();
+        assert!(leader == 2 && error.contains("no majority"), "{leader}: {error}");
+    }
+}

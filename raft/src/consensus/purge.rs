@@ -1,0 +1,128 @@
+//! Removes the beginning of the log: entries that the state store has flushed and that no follower may still need.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::{Instant as _, RaftMetrics, ServerState};
+use tokio::time::{sleep, timeout};
+
+use crate::consensus::config::Config;
+use crate::consensus::raft::Raft;
+use crate::log::store::Synced;
+use crate::state::health::Health;
+use crate::state::rebuild::Receiver;
+use crate::state::shared::Shared;
+use crate::types::TypeConfig;
+
+/// The log is looked at at most this often...
+const PERIOD_MIN: Duration = Duration::from_millis(100);
+/// ...and at least this often.
+const PERIOD_MAX: Duration = Duration::from_secs(1);
+
+/// A node that has installed a snapshot and does not answer for so long has to begin anew.
+const GONE_AFTER: Duration = Duration::from_secs(60);
+
+/// Purges this node's log.
+pub(crate) struct Purger {
+    pub raft: Raft,
+    pub log: Synced,
+    pub state: Arc<Shared>,
+    pub health: Arc<Health>,
+    pub config: Config,
+}
+
+impl Purger {
+    /// Runs until the task is ended.
+    pub(crate) async fn run(self) {
+        let mut metrics = self.raft.metrics();
+        let mut next = 0;
+        loop {
+            let upto = self.upto(&metrics.borrow_watched());
+            if let Some(upto) = upto.filter(|upto| *upto >= next) {
+                next = upto + 1;
+                if self.raft.trigger().purge_log(upto).await.is_err() {
+                    return;
+                }
+            }
+            sleep(PERIOD_MIN).await;
+            if let Ok(Err(_)) = timeout(PERIOD_MAX, metrics.changed()).await {
+                return;
+            }
+        }
+    }
+
+    /// The last entry that may be removed now, if it is worth it.
+    fn upto(&self, metrics: &RaftMetrics<TypeConfig>) -> Option<u64> {
+        // The snapshot of a node that has just started may be ahead of what is flushed.
+        let flushed = metrics.snapshot?.index.min(self.state.durable()?.index);
+        let end = (flushed + 1).saturating_sub(self.config.keep_entries);
+        self.state.rebuilds.follow(|node| self.receiver(metrics, node, end));
+        let kept_after = self.state.rebuilds.kept_after(|after| self.excess(after));
+        let purged = metrics.purged.map_or(0, |id| id.index + 1);
+        purge_upto(end, purged, kept_after, self.config.purge_batch)
+    }
+
+    /// Progress of a node that has installed a snapshot. Without it, entries before `end` would be removed.
+    fn receiver(&self, metrics: &RaftMetrics<TypeConfig>, node: u64, end: u64) -> Receiver {
+        let heard = metrics.heartbeat.as_ref().and_then(|h| h.get(&node)).copied().flatten();
+        let is_there = metrics.state == ServerState::Leader
+            && metrics.membership_config.get_node(&node).is_some()
+            && heard.is_some_and(|at| at.elapsed() < GONE_AFTER);
+        let matched = metrics
+            .replication
+            .as_ref()
+            .and_then(|r| r.get(&node))
+            .copied()
+            .flatten();
+        let matched = matched.map_or(0, |id| id.index);
+        let last = metrics.last_log_index.unwrap_or(0);
+        let is_behind = matched + 1 < end || matched.saturating_add(self.config.append_entries) < last;
+        if is_there && is_behind {
+            Receiver::Behind(matched)
+        } else {
+            Receiver::Gone
+        }
+    }
+
+    /// Why the entries after `after` cannot be kept any longer, if so.
+    fn excess(&self, after: u64) -> Option<String> {
+        let (bytes, limit) = (self.log.bytes_since(after + 1), self.config.rebuild_log_bytes);
+        if bytes > limit {
+            return Some(format!(
+                "it has {bytes} bytes, and raft.rebuild_log_bytes_max is {limit}: raise that, or \
+                 raft.snapshot_bytes_per_s, or write less until the node is back"
+            ));
+        }
+        let disk = self.health.disk()?;
+        (disk.free_bytes < disk.mark_bytes.saturating_mul(2)).then(|| {
+            format!(
+                "the disk has {} bytes left, and no mutations are taken below {}",
+                disk.free_bytes, disk.mark_bytes
+            )
+        })
+    }
+}
+
+/// The last entry to remove of those from `purged` to `end`, but for those after `kept_after`; at least `batch` at a time.
+fn purge_upto(end: u64, purged: u64, kept_after: Option<u64>, batch: u64) -> Option<u64> {
+    let end = kept_after.map_or(end, |after| end.min(after + 1));
+    (end >= purged.saturating_add(batch.max(1))).then(|| end - 1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::purge_upto;
+
+    #[test]
+    fn a_batch_of_entries_is_purged_but_for_what_is_kept() {
+        assert_eq!(purge_upto(80, 0, None, 10), Some(79));
+        assert_eq!(purge_upto(80, 70, None, 10), Some(79));
+        assert_eq!(purge_upto(80, 71, None, 10), None, "less than a batch");
+        assert_eq!(purge_upto(80, 0, Some(50), 10), Some(50));
+        assert_eq!(purge_upto(80, 0, Some(90), 10), Some(79));
+        assert_eq!(purge_upto(0, 0, None, 1), None);
+        assert_eq!(purge_upto(6, 5, None, 0), Some(5));
+        assert_eq!(purge_upto(6, 6, None, 0), None);
+    }
+}

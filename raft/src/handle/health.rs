@@ -1,0 +1,63 @@
+//! Health of this node, and checkups of other nodes.
+
+use std::sync::Arc;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use statemachine::{NodeId, Revision};
+use tokio::time::Instant;
+
+use crate::consensus::checkup::Checkup;
+use crate::error::Error;
+use crate::handle::Handle;
+use crate::net::NetError;
+use crate::net::message::{Lane, Message};
+use crate::state::health::Health;
+use crate::types::Endpoint;
+
+impl Handle {
+    /// What this node knows of its own fitness.
+    pub fn health(&self) -> &Arc<Health> {
+        &self.node.soundness.health
+    }
+
+    /// Why this node's state cannot be relied on, if so: then it must not be shown to anybody.
+    pub fn corrupt(&self) -> Option<String> {
+        self.node.soundness.corrupt()
+    }
+
+    /// Asks a node, which may be this one, for its vitals. `revision`: about whose digest.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`] and [`Error::DeadlineExceeded`]: it does not answer.
+    pub async fn checkup(&self, node: NodeId, revision: Revision, deadline: Instant) -> Result<Checkup, Error> {
+        let asked = self.node.examiner.ask(&self.node.pool, node, revision, deadline);
+        asked.await.map_err(|error| match error {
+            NetError::Timeout => Error::DeadlineExceeded { maybe_applied: false },
+            error => Error::unavailable(error.to_string()),
+        })
+    }
+
+    /// Asks nodes whether they hold data of this node's cluster and have this node as a member. Returns the first that does.
+    pub async fn known_to(&self, nodes: &[(NodeId, Endpoint)], deadline: Instant) -> Option<NodeId> {
+        let others = nodes.iter().filter(|(node, _)| *node != self.node());
+        let mut asked: FuturesUnordered<_> = others
+            .map(async |(node, endpoint)| {
+                let link = self.node.pool.link(node.0, endpoint, Lane::Control);
+                let conn = link.conn(deadline).await.ok()?;
+                // Only members are told.
+                let ask = Message::Checkup { revision: 0 };
+                match conn.request(ask, Vec::new(), deadline).await {
+                    Ok(Message::CheckedUp(vitals)) if vitals.revision > 0 => Some(*node),
+                    _ => None,
+                }
+            })
+            .collect();
+        while let Some(answer) = asked.next().await {
+            if answer.is_some() {
+                return answer;
+            }
+        }
+        None
+    }
+}

@@ -1,0 +1,29 @@
+//! The nodes that a joining node accepts connections from.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use statemachine::NodeId;
+
+/// Whom a node without a membership speaks with; `None`: every node of its cluster.
+#[derive(Clone, Default)]
+pub(crate) struct Pins(Arc<Mutex<Option<BTreeSet<u64>>>>);
+
+impl Pins {
+    pub(crate) fn new(nodes: Option<&[NodeId]>) -> Self {
+        let nodes = nodes.map(|nodes| nodes.iter().map(|node| node.0).collect());
+        Self(Arc::new(Mutex::new(nodes)))
+    }
+
+    pub(crate) fn allows(&self, node: NodeId) -> bool {
+        self.0.lock().as_ref().is_none_or(|nodes| nodes.contains(&node.0))
+    }
+
+    /// Notes nodes that a pinned one vouches for.
+    pub(super) fn add(&self, nodes: impl IntoIterator<Item = u64>) {
+        if let Some(pinned) = &mut *self.0.lock() {
+            pinned.extend(nodes);
+        }
+    }
+}

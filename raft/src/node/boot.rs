@@ -1,0 +1,35 @@
+//! The arguments of [`start`](crate::start).
+
+use std::sync::Arc;
+
+use statemachine::NodeId;
+use statemachine::cluster::Incarnation;
+
+use crate::consensus::config::Config;
+use crate::engine::Engine;
+use crate::env::{Clock, Dial, Listen};
+use crate::net::Identity;
+
+/// Identity, settings and environment of a node.
+pub struct Boot {
+    /// Who it is.
+    pub identity: Identity,
+    /// Settings.
+    pub config: Config,
+    /// The engine of the log store.
+    pub log: Arc<dyn Engine>,
+    /// The engine of the state store.
+    pub state: Arc<dyn Engine>,
+    /// Its clock.
+    pub clock: Arc<dyn Clock>,
+    /// How it reaches other nodes.
+    pub dial: Arc<dyn Dial>,
+    /// Where other nodes reach it.
+    pub listen: Box<dyn Listen>,
+    /// All randomness of consensus follows from this. Random in production.
+    pub seed: u64,
+    /// The life of the data directory that it runs on.
+    pub incarnation: Incarnation,
+    /// The only nodes that it speaks with as long as it has no membership; `None`: every node of its cluster.
+    pub pinned: Option<Vec<NodeId>>,
+}

@@ -1,0 +1,227 @@
+//! Serves one connection after its hello: checks each frame, dispatches it and writes the responses.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use statemachine::NodeId;
+use tokio::io::{AsyncWriteExt, BufReader, WriteHalf};
+use tokio::sync::{Semaphore, mpsc};
+use tokio::time::timeout;
+
+use crate::env::{BoxStream, ConnInfo};
+use crate::net::frame::{self, Frame};
+use crate::net::identity::{Refusal, RefusalCode};
+use crate::net::message::{Lane, Message};
+use crate::net::transfer::Receiver;
+use crate::runtime::task::{AbortOnDrop, spawn};
+use crate::server::append::{Append, Appends};
+use crate::server::greet::Sender;
+use crate::server::{ACCEPT_PAUSE, LOG_TARGET, Server};
+
+/// The state of one connection's request handlers.
+struct Handlers {
+    snapshots: Receiver,
+    appends: Appends,
+    /// One permit for each control request in progress.
+    in_flight: Arc<Semaphore>,
+}
+
+impl Server {
+    /// Reads and checks frames until the connection ends. An error is the reason to log.
+    pub(super) async fn converse(
+        self: Arc<Self>,
+        stream: BoxStream,
+        info: &ConnInfo,
+        sender: Sender,
+    ) -> Result<(), String> {
+        let Sender {
+            node,
+            version,
+            is_asked,
+            ..
+        } = sender;
+        let mut vouched = false;
+        let (read, write) = tokio::io::split(stream);
+        let mut read = BufReader::with_capacity(64 << 10, read);
+        let (outgoing, frames) = mpsc::channel(self.limits.outgoing_frames);
+        let writer = spawn(write_all(write, frames, self.limits.write_timeout));
+        let _writer = AbortOnDrop(writer);
+        let mut handlers = Handlers {
+            in_flight: Arc::new(Semaphore::new(self.limits.requests_in_flight)),
+            appends: Appends::new(self.raft.clone(), outgoing.clone(), self.limits.appends_in_flight),
+            snapshots: Receiver::new(self.shared.clone()),
+        };
+        let standing = info.identity.as_ref().map(|identity| identity.standing.clone());
+        let standing = standing.unwrap_or_default();
+        let withdrawn = standing.withdrawn();
+        tokio::pin!(withdrawn);
+        loop {
+            let read = frame::read(&mut read, self.limits.frame_bytes);
+            let read = tokio::select! {
+                biased;
+                () = &mut withdrawn => {
+                    self.finish(&handlers.in_flight).await;
+                    return Err("the node's authority is not trusted any more".into());
+                }
+                read = timeout(self.limits.idle_timeout, read) => read,
+            };
+            let frame = match read {
+                Ok(Ok(Some(frame))) => frame,
+                Ok(Ok(None)) => return Ok(()),
+                Ok(Err(error)) => return Err(error.to_string()),
+                Err(_) => return Err("idle".into()),
+            };
+            if self.lives.judge_key(node, info.identity.as_ref()).is_err() {
+                // As when its authority is dropped: a node that has the later key connects anew with it.
+                return Err("the node's key was replaced".into());
+            }
+            let verdict = self
+                .not_removed(node)
+                .and_then(|()| self.still_good(info))
+                .and_then(|()| speaks_for_itself(node, &frame.message))
+                .and_then(|()| self.is_of_member(node, vouched, &frame.message));
+            if let Err(refusal) = verdict {
+                if refusal.0 == RefusalCode::NotAMember && version >= 2 && !is_asked {
+                    // This node had no chain yet when it greeted the sender. On the next connection it asks.
+                    return Err("the sender has to show that it is a member".into());
+                }
+                return Err(self.end(info, refusal, version, &outgoing).await);
+            }
+            match frame.message {
+                Message::Vouch { sequence, proof } => match self.check_vouch(node, sequence, proof) {
+                    Ok(()) => vouched = true,
+                    Err(refusal) => return Err(self.end(info, refusal, version, &outgoing).await),
+                },
+                _ => self.dispatch(frame, info, sender, &mut handlers, &outgoing).await?,
+            }
+        }
+    }
+
+    /// Passes a checked request to the handler of its lane. An error ends the connection.
+    async fn dispatch(
+        self: &Arc<Self>,
+        frame: Frame,
+        info: &ConnInfo,
+        sender: Sender,
+        handlers: &mut Handlers,
+        outgoing: &mpsc::Sender<Frame>,
+    ) -> Result<(), String> {
+        let Sender {
+            node, lane, version, ..
+        } = sender;
+        match (lane, frame.message) {
+            (_, Message::Unsupported { message }) => {
+                tracing::debug!(target: LOG_TARGET, %node, message, "a message of a later version of the protocol");
+                let answer = Frame::new(frame.id, unsupported(message, version));
+                outgoing.send(answer).await.map_err(|e| e.to_string())?;
+            }
+            (
+                Lane::Append | Lane::Control,
+                Message::Append {
+                    session,
+                    vote,
+                    prev,
+                    commit,
+                },
+            ) => {
+                self.hears(&vote).await;
+                let append = Append {
+                    session,
+                    vote,
+                    prev,
+                    commit,
+                    rows: frame.parts,
+                };
+                handlers.appends.take(frame.id, append).await?;
+            }
+            (
+                Lane::Snapshot,
+                message @ (Message::SnapshotBegin { .. } | Message::SnapshotChunk { .. } | Message::SnapshotEnd { .. }),
+            ) => {
+                let answer = self.snapshot(&mut handlers.snapshots, message, frame.parts).await;
+                let answer = answer.unwrap_or_else(|reason| Message::Failed { reason });
+                outgoing
+                    .send(Frame::new(frame.id, answer))
+                    .await
+                    .map_err(|e| e.to_string())?;
+            }
+            (Lane::Control, message) => {
+                let permit = handlers.in_flight.clone().acquire_owned().await;
+                let permit = permit.map_err(|e| e.to_string())?;
+                let (server, outgoing) = (self.clone(), outgoing.clone());
+                let shown = info.identity.as_ref().and_then(|identity| identity.key);
+                spawn(async move {
+                    let answer = server.control((node, shown), message, frame.parts).await;
+                    outgoing.send(Frame::new(frame.id, answer)).await.ok();
+                    drop(permit);
+                });
+            }
+            (lane, message) => return Err(format!("{message:?} on lane {lane:?}")),
+        }
+        Ok(())
+    }
+
+    /// Says why a connection that was let in is ended. Answers what to log.
+    async fn end(&self, info: &ConnInfo, refusal: Refusal, version: u32, outgoing: &mpsc::Sender<Frame>) -> String {
+        self.note(info, &refusal);
+        let (code, detail) = refusal;
+        let (code, said) = (code.in_version(version), detail.clone());
+        let refused = Frame::new(0, Message::Refused { code, detail });
+        outgoing.send_timeout(refused, self.limits.write_timeout).await.ok();
+        // Give the writer a moment to send it.
+        tokio::time::sleep(ACCEPT_PAUSE).await;
+        said
+    }
+
+    /// Lets the requests of a connection that is about to be closed be answered.
+    async fn finish(&self, in_flight: &Semaphore) {
+        let all = u32::try_from(self.limits.requests_in_flight).unwrap_or(u32::MAX);
+        timeout(self.limits.request_timeout, in_flight.acquire_many(all))
+            .await
+            .map(drop)
+            .ok();
+        // Give the writer a moment to send the answers.
+        tokio::time::sleep(ACCEPT_PAUSE).await;
+    }
+}
+
+/// The answer to a message that this program does not know, as the sender's version has it.
+fn unsupported(message: u32, version: u32) -> Message {
+    match version {
+        0 | 1 => Message::Failed {
+            reason: format!("message {message} is not known to this release"),
+        },
+        _ => Message::Unsupported { message },
+    }
+}
+
+/// Refuses a message that names a leader or candidate other than its sender.
+fn speaks_for_itself(node: NodeId, message: &Message) -> Result<(), Refusal> {
+    let vote = match message {
+        Message::Append { vote, .. } | Message::Vote { vote, .. } | Message::SnapshotEnd { vote, .. } => vote,
+        Message::Transfer { from, .. } => from,
+        _ => return Ok(()),
+    };
+    if vote.node != node.0 {
+        let detail = format!("node {node} speaks for node {}", vote.node);
+        return Err((RefusalCode::WrongNode, detail));
+    }
+    Ok(())
+}
+
+async fn write_all(mut write: WriteHalf<BoxStream>, mut frames: mpsc::Receiver<Frame>, patience: Duration) {
+    while let Some(frame) = frames.recv().await {
+        let work = async {
+            frame::write(&mut write, &frame).await?;
+            while let Ok(frame) = frames.try_recv() {
+                frame::write(&mut write, &frame).await?;
+            }
+            write.flush().await
+        };
+        match timeout(patience, work).await {
+            Ok(Ok(())) => {}
+            // The reading side finds the connection closed.
+            Ok(Err(_)) | Err(_) => return,
+        }
+    }
+}

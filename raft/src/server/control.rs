@@ -1,0 +1,108 @@
+//! Handles requests on the control lane: votes, leader transfers, read indexes, proposals, joins and checkups.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use openraft::raft::{TransferLeaderError, TransferLeaderRequest};
+use statemachine::cluster::MemberKey;
+use statemachine::codec::{self, Format};
+use statemachine::{NodeId, Revision};
+use tokio::time::Instant;
+
+use crate::consensus::propose::Carried;
+use crate::net::keys;
+use crate::net::message::{Message, TransferOutcome};
+use crate::server::{LOG_TARGET, Server, join};
+use crate::types::{TypeConfig, VoteRow};
+
+impl Server {
+    pub(super) async fn control(
+        &self,
+        (node, shown): (NodeId, Option<MemberKey>),
+        message: Message,
+        parts: Vec<Bytes>,
+    ) -> Message {
+        let answer = match message {
+            Message::Vote {
+                pre,
+                vote,
+                last,
+                transfer,
+            } => self.vote(pre, vote, last, transfer).await,
+            Message::Transfer { .. } if self.recovery.is_recovering() => {
+                Err("this node does not campaign before it has recovered".to_owned())
+            }
+            Message::Transfer { .. } if self.soundness.corrupt().is_some() => {
+                Err("this node's state cannot be relied on, so it does not campaign".to_owned())
+            }
+            // A node without a membership is being rebuilt, which the others learn from its answer.
+            Message::Checkup { revision } if !self.is_initialized() => {
+                Ok(Message::CheckedUp(self.examiner.examine(Revision(revision)).await))
+            }
+            Message::Propose { .. } | Message::ReadIndex | Message::Checkup { .. } if !self.is_member(node) => {
+                Err(format!("node {node} is not a member of this cluster"))
+            }
+            Message::Transfer { from, to, last } => {
+                let last = last.map(Into::into);
+                let request = TransferLeaderRequest::<TypeConfig>::new(from.into(), to, last);
+                let outcome = self.raft.handle_transfer_leader(request).await;
+                outcome.map(transferred).map_err(|e| e.to_string())
+            }
+            Message::ReadIndex => {
+                let deadline = Instant::now() + self.timing.answer();
+                let index = self.reads.index_here(deadline).await;
+                index
+                    .map(|index| Message::ReadIndexIs { index })
+                    .map_err(|e| e.to_string())
+            }
+            Message::Propose { patience_ms } => self.propose((node, shown), patience_ms, parts).await,
+            Message::Join { secret, endpoint } => join::admit(&self.raft, &self.proposer, node, secret, endpoint).await,
+            Message::Checkup { revision } => {
+                let vitals = self.examiner.examine(Revision(revision)).await;
+                Ok(Message::CheckedUp(vitals))
+            }
+            other => Err(format!("{other:?} is not a request")),
+        };
+        answer.unwrap_or_else(|reason| Message::Failed { reason })
+    }
+
+    async fn propose(
+        &self,
+        (node, shown): (NodeId, Option<MemberKey>),
+        patience_ms: u64,
+        parts: Vec<Bytes>,
+    ) -> Result<Message, String> {
+        let [entry] = <[Bytes; 1]>::try_from(parts).map_err(|_| "an entry is one part".to_owned())?;
+        let entry = codec::decode(Format::Entry, &entry).map_err(|e| e.to_string())?;
+        let feature_level = self.publisher.view().state().mesh.feature_level();
+        if let Err(reason) = keys::may_propose(feature_level, node, shown, &entry) {
+            tracing::warn!(target: LOG_TARGET, %node, reason, "a member's proposal is refused");
+            return Ok(Message::NotProposed { reason });
+        }
+        let patience = Duration::from_millis(patience_ms).min(self.limits.install_timeout);
+        match self.proposer.carried(entry, Instant::now() + patience).await {
+            Ok(Carried { log_index, revision }) => Ok(Message::Proposed {
+                log_index,
+                revision: revision.map(|r| r.0),
+            }),
+            Err(error) if error.maybe_applied() => Err(error.to_string()),
+            Err(error) => Ok(Message::NotProposed {
+                reason: error.to_string(),
+            }),
+        }
+    }
+}
+
+fn transferred(outcome: Result<(), TransferLeaderError<TypeConfig>>) -> Message {
+    Message::Transferred(match outcome {
+        Ok(()) => TransferOutcome::Accepted,
+        Err(TransferLeaderError::VoteChanged { expected, actual }) => TransferOutcome::VoteChanged {
+            expected: VoteRow::from(&expected),
+            actual: VoteRow::from(&actual),
+        },
+        Err(TransferLeaderError::LogNotFlushed { expected, actual }) => TransferOutcome::LogNotFlushed {
+            expected: expected.map(Into::into),
+            actual: actual.map(Into::into),
+        },
+    })
+}

@@ -1,0 +1,121 @@
+//! The first two frames of a connection: hello and welcome.
+
+use statemachine::NodeId;
+use tokio::io::AsyncWriteExt;
+
+use crate::env::{BoxStream, ConnInfo};
+use crate::net::frame::{self, Frame, HELLO_BYTES_MAX};
+use crate::net::identity::{Refusal, RefusalCode, node_of};
+use crate::net::life::Life;
+use crate::net::message::{Lane, Message};
+use crate::net::version::{SPOKEN, Versions};
+use crate::server::Server;
+
+/// The sender of a connection that was let in.
+#[derive(Clone, Copy)]
+pub(super) struct Sender {
+    pub node: NodeId,
+    pub lane: Lane,
+    /// The version of the protocol that is spoken on the connection.
+    pub version: u32,
+    /// True if the welcome asked the sender to show that it is a member.
+    pub is_asked: bool,
+}
+
+/// A sender that was not let in, and the version of the protocol in which it is told so.
+pub(super) type Rejected = (Refusal, u32);
+
+impl Server {
+    /// Reads the hello and judges who sent it.
+    pub(super) async fn greet(
+        &self,
+        stream: &mut BoxStream,
+        info: &ConnInfo,
+    ) -> std::io::Result<Result<Sender, Rejected>> {
+        // Before a byte of it is looked at: a certificate that is not a node's gets no further.
+        let good = self.still_good(info);
+        let node = match good.and_then(|()| node_of(&self.own, info.identity.as_ref())) {
+            Ok(node) => node,
+            Err(refusal) => return Ok(Err((refusal, SPOKEN.lowest))),
+        };
+        let Some(hello) = frame::read(stream, HELLO_BYTES_MAX).await? else {
+            return Err(std::io::ErrorKind::UnexpectedEof.into());
+        };
+        let id = hello.id;
+        let known = self.lives.judge_key(node, info.identity.as_ref());
+        let (lane, version) = match known.and_then(|()| self.judge(node, hello)) {
+            Ok(agreed) => agreed,
+            Err(refusal) => return Ok(Err((refusal, Versions::offered(SPOKEN.lowest, id).highest))),
+        };
+        let question = (version >= 2).then(|| self.question(node)).flatten();
+        let is_asked = question.is_some();
+        let mut parts = self.lives.own.told().to_parts();
+        parts.extend(question);
+        let welcome = Frame {
+            id,
+            message: Message::Welcome { protocol: version },
+            parts,
+        };
+        frame::write(stream, &welcome).await?;
+        stream.flush().await?;
+        Ok(Ok(Sender {
+            node,
+            lane,
+            version,
+            is_asked,
+        }))
+    }
+
+    /// Judges a hello. Returns what the connection is used for, and the version that is spoken on it.
+    fn judge(&self, node: NodeId, hello: Frame) -> Result<(Lane, u32), Refusal> {
+        let Frame { id, message, parts } = hello;
+        let Message::Hello {
+            protocol,
+            mesh,
+            cluster,
+            from,
+            to,
+            lane,
+        } = message
+        else {
+            return Err((RefusalCode::Protocol, "the first message is not a hello".into()));
+        };
+        let offered = Versions::offered(protocol, id);
+        let Some(version) = SPOKEN.agree(offered) else {
+            let detail =
+                format!("{SPOKEN} of the node-to-node protocol are spoken here, the other node speaks {offered}");
+            return Err((RefusalCode::Protocol, detail));
+        };
+        if mesh != self.own.mesh.as_str() {
+            return Err((RefusalCode::ForeignMesh, format!("this is mesh {}", self.own.mesh)));
+        }
+        if cluster != self.own.cluster.as_str() {
+            return Err((
+                RefusalCode::ForeignCluster,
+                format!("this is cluster {}", self.own.cluster),
+            ));
+        }
+        if from != node.0 {
+            let detail = format!("the certificate is that of node {node}, the hello says {from}");
+            return Err((RefusalCode::WrongNode, detail));
+        }
+        if to != self.own.node.0 {
+            return Err((
+                RefusalCode::WrongTarget,
+                format!("this is node {}, not {to}", self.own.node),
+            ));
+        }
+        self.not_removed(node)?;
+        self.lives.judge(node, &Life::of_parts(&parts)?)?;
+        if !self.pins.allows(node) && !self.is_initialized() {
+            return Err((
+                RefusalCode::NotPinned,
+                format!(
+                    "node {} has no data yet, and its token does not name node {node}",
+                    self.own.node
+                ),
+            ));
+        }
+        Ok((lane, version))
+    }
+}

@@ -1,0 +1,77 @@
+//! Checks that a sender is a member. [`crate::net::vouch`] describes the proof.
+
+use bytes::Bytes;
+use statemachine::codec::{self, Format};
+use statemachine::{Hash, NodeId};
+
+use crate::net::identity::{Refusal, RefusalCode};
+use crate::net::message::Message;
+use crate::net::vouch::{Question, chain_at, proof};
+use crate::server::Server;
+
+/// Shared with the dialling side, so that one log filter covers both.
+const LOG_TARGET: &str = "meshkit_raft::net::vouch";
+
+/// The feature level from which on every member can answer: below it, members of the first release may lead.
+const LEVEL: u32 = 3;
+
+impl Server {
+    /// The question for a node that is not known to be a member, as a part of the welcome.
+    pub(super) fn question(&self, node: NodeId) -> Option<Bytes> {
+        let (_, sequence) = self.publisher.view().state().cluster.audit_head();
+        let question = codec::encode(Format::Wire, &Question { sequence });
+        (!self.takes_part(node)).then(|| question.into())
+    }
+
+    /// Checks what a node shows to be taken for a member.
+    ///
+    /// # Errors
+    /// It does not have this cluster's chain.
+    pub(super) fn check_vouch(&self, node: NodeId, sequence: u64, shown: Hash) -> Result<(), Refusal> {
+        // The chain before its first entry is no secret.
+        let chain = (sequence > 0)
+            .then(|| chain_at(&self.publisher.view(), sequence))
+            .flatten();
+        let vouched = chain.is_some_and(|chain| proof(chain, sequence, node, self.own.node) == shown);
+        if !vouched {
+            return Err(self.stranger(node));
+        }
+        tracing::info!(target: LOG_TARGET, %node, sequence, "a node that is not known here has shown that it is a member");
+        Ok(())
+    }
+
+    fn stranger(&self, node: NodeId) -> Refusal {
+        let detail = format!(
+            "node {node} is not a member of this cluster as far as node {} knows, and has not shown that it is one",
+            self.own.node
+        );
+        (RefusalCode::NotAMember, detail)
+    }
+
+    /// Returns true if a node may lead, campaign and send snapshots without showing the chain.
+    fn takes_part(&self, node: NodeId) -> bool {
+        let view = self.publisher.view();
+        let state = view.state();
+        // A node whose chain is empty cannot judge. Its join token pins the nodes that it speaks with.
+        let judges = state.mesh.feature_level() >= LEVEL && state.cluster.audit_head().1 > 0;
+        !judges || self.is_member(node)
+    }
+
+    /// Refuses what only members may say of a node that is none, as far as this one can know.
+    pub(super) fn is_of_member(&self, node: NodeId, vouched: bool, message: &Message) -> Result<(), Refusal> {
+        let is_for_members = match message {
+            Message::Append { .. }
+            | Message::Vote { .. }
+            | Message::Transfer { .. }
+            | Message::SnapshotBegin { .. }
+            | Message::SnapshotChunk { .. }
+            | Message::SnapshotEnd { .. } => true,
+            // Answered one by one: a node that is no member may ask to become one.
+            _ => false,
+        };
+        if !is_for_members || vouched || self.takes_part(node) {
+            return Ok(());
+        }
+        Err(self.stranger(node))
+    }
+}

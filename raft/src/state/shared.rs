@@ -1,0 +1,147 @@
+//! The open state store: its generations of rows, and flushing.
+
+use std::io;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+
+use parking_lot::Mutex;
+
+use crate::engine::fatal::FatalLatch;
+use crate::engine::{Engine, EngineError};
+use crate::log::store::Synced;
+use crate::runtime::blocking::Threads;
+use crate::state::Limits;
+use crate::state::apply::{Applier, remove_generation};
+use crate::state::generation::Generation;
+use crate::state::publish::Publisher;
+use crate::state::rebuild::Rebuilds;
+use crate::types::LogId;
+
+/// Data shared by the parts of the state store.
+pub(crate) struct Shared {
+    pub engine: Arc<dyn Engine>,
+    pub threads: Threads,
+    pub fatal: FatalLatch,
+    pub limits: Limits,
+    pub publisher: Publisher,
+    /// The log of the same node, once it is open.
+    pub(super) log: OnceLock<Synced>,
+    /// Held while entries are applied and written: never lock it where waiting matters.
+    pub applier: Mutex<Applier>,
+    /// Generations that are not current, but may still be read or written.
+    pub retired: Mutex<Vec<(u32, Weak<Generation>)>>,
+    /// The last entry whose effects are flushed.
+    pub(super) durable: Mutex<Option<LogId>>,
+    pub(super) flushing: AtomicBool,
+    /// Whether openraft was told of a snapshot, so that it may be asked for one.
+    pub(super) has_snapshot: AtomicBool,
+    /// The nodes that are sent snapshots of this state.
+    pub rebuilds: Arc<Rebuilds>,
+    /// Bytes of the snapshot that arrives here at the moment.
+    pub arriving: Mutex<Option<u64>>,
+    pub(super) generations: AtomicU32,
+}
+
+impl Shared {
+    /// A generation that nothing uses yet.
+    pub(crate) fn new_generation(&self) -> Arc<Generation> {
+        let number = self.generations.fetch_add(1, Ordering::Relaxed).wrapping_add(1);
+        let generation = Arc::new(Generation::new(number));
+        // Should the snapshot never be finished, its rows go with the other unused ones.
+        self.retire(&generation);
+        generation
+    }
+
+    /// Notes that a generation's rows are to be removed once nobody holds it.
+    pub(crate) fn retire(&self, generation: &Arc<Generation>) {
+        self.retired.lock().push((generation.0, Arc::downgrade(generation)));
+    }
+
+    /// Removes the rows of generations that nobody holds any more.
+    pub(crate) fn forget_retired(&self) -> Result<(), EngineError> {
+        let gone: Vec<u32> = {
+            let mut retired = self.retired.lock();
+            let (gone, held): (Vec<_>, Vec<_>) =
+                retired.drain(..).partition(|(_, holders)| holders.strong_count() == 0);
+            *retired = held;
+            gone.into_iter().map(|(generation, _)| generation).collect()
+        };
+        for generation in gone {
+            remove_generation(&*self.engine, generation)?;
+        }
+        Ok(())
+    }
+
+    /// The last entry whose effects are flushed.
+    pub(crate) fn durable(&self) -> Option<LogId> {
+        *self.durable.lock()
+    }
+
+    pub(crate) fn durable_upto(&self, upto: Option<LogId>) {
+        let mut durable = self.durable.lock();
+        *durable = upto.max(*durable);
+    }
+
+    pub(crate) fn snapshot_made(&self) {
+        self.has_snapshot.store(true, Ordering::Relaxed);
+    }
+
+    /// Notes an engine's error as the reason to stop, and hands it to openraft.
+    pub(crate) fn failed(&self, error: EngineError) -> io::Error {
+        self.fatal.engine(&error);
+        error.into()
+    }
+
+    /// Makes everything applied so far durable.
+    pub(crate) async fn flush(self: &Arc<Self>) -> io::Result<()> {
+        let shared = self.clone();
+        self.threads
+            .run(move || shared.flush_now())
+            .await?
+            .map_err(|e| self.failed(e))
+    }
+
+    fn flush_now(&self) -> Result<(), EngineError> {
+        self.forget_retired()?;
+        let applied = {
+            let mut applier = self.applier.lock();
+            applier.unflushed_bytes = 0;
+            applier.flushed_at = applier.clock.monotonic();
+            applier.applied
+        };
+        self.engine.flush()?;
+        self.durable_upto(applied);
+        Ok(())
+    }
+
+    /// Flushes beside further applying, if it is time to.
+    pub(super) async fn flush_if_due(self: &Arc<Self>) -> io::Result<()> {
+        let due = {
+            let applier = self.applier.lock();
+            let age = applier.clock.monotonic().saturating_sub(applier.flushed_at);
+            applier.unflushed_bytes >= self.limits.flush_bytes
+                || (applier.unflushed_bytes > 0 && age >= self.limits.flush_interval)
+        };
+        if !due || self.flushing.swap(true, Ordering::Relaxed) {
+            return Ok(());
+        }
+        let shared = self.clone();
+        match self.threads {
+            Threads::Own => {
+                tokio::task::spawn_blocking(move || shared.flush_in_background());
+                Ok(())
+            }
+            Threads::Inline => {
+                self.flushing.store(false, Ordering::Relaxed);
+                self.flush().await
+            }
+        }
+    }
+
+    fn flush_in_background(&self) {
+        if let Err(error) = self.flush_now() {
+            self.fatal.engine(&error);
+        }
+        self.flushing.store(false, Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,207 @@
+//! Why a cluster cannot commit anything, as one node sees it, in words.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use statemachine::NodeId;
+use tokio::time::Instant;
+
+use crate::consensus::lead::Resignation;
+use crate::error::listed;
+use crate::status::{Role, Trouble};
+
+/// Elections are shorter than this, and are not logged.
+const LOGGED_AFTER: Duration = Duration::from_secs(3);
+
+/// A cluster without a confirmed leader, as one node sees it.
+pub(crate) struct Sight {
+    pub own: NodeId,
+    pub role: Role,
+    pub voters: BTreeSet<u64>,
+    /// The other members that answer this node.
+    pub answering: BTreeSet<u64>,
+    /// Nodes that are being rebuilt: they have no vote.
+    pub rebuilt: BTreeSet<u64>,
+    /// The leader that this node hears from and that does not serve, with its last error.
+    pub failing_leader: Option<(u64, String)>,
+    /// Why silent members were not reached.
+    pub errors: Vec<String>,
+    pub round_trip: Duration,
+    pub resigned: Option<Resignation>,
+}
+
+/// Says what keeps a cluster from having a leader that a majority confirms.
+pub(crate) fn explain(sight: &Sight) -> Trouble {
+    let own = sight.own;
+    if let Some((leader, error)) = &sight.failing_leader {
+        return Trouble {
+            reason: format!("node {leader} leads, and no majority confirms it"),
+            hint: format!("ask node {leader} with --consistency local: it names the nodes that do not answer"),
+            error: Some(error.clone()),
+        };
+    }
+    let needed = sight.voters.len() / 2 + 1;
+    let there = |node: &&u64| **node == own.0 || sight.answering.contains(node);
+    let answering: BTreeSet<u64> = sight.voters.iter().filter(there).copied().collect();
+    let silent: BTreeSet<u64> = sight.voters.difference(&answering).copied().collect();
+    let rebuilt: BTreeSet<u64> = answering.intersection(&sight.rebuilt).copied().collect();
+    let quorum = format!("a quorum needs {needed} of the {} voters", sight.voters.len());
+    if answering.len() < needed {
+        let reached = match answering.len() {
+            0 => format!("node {own} reaches none of them"),
+            1 if answering.contains(&own.0) => format!("node {own} reaches no other"),
+            _ => format!(
+                "node {own} reaches only {}",
+                named(answering.iter().filter(|node| **node != own.0))
+            ),
+        };
+        let resigned = match &sight.resigned {
+            Some(Resignation { at, .. }) => format!("; it stepped down as leader {} s ago", at.elapsed().as_secs()),
+            None => String::new(),
+        };
+        return Trouble {
+            reason: format!("{quorum}, and {reached} (no answer from {}){resigned}", named(&silent)),
+            hint: format!(
+                "start {} if down; if running, restore the network between the nodes",
+                named(&silent)
+            ),
+            error: sight.errors.first().cloned(),
+        };
+    }
+    if answering.len() - rebuilt.len() < needed {
+        let rest = match silent.is_empty() {
+            true => String::new(),
+            false => format!(", and there is no answer from {}", named(&silent)),
+        };
+        let hint = match silent.is_empty() {
+            true => "see docs/runbooks/recover-lost-quorum.md".to_owned(),
+            false => format!("start {} with the data directory as it is", named(&silent)),
+        };
+        return Trouble {
+            reason: format!(
+                "{quorum}; no vote comes from {} until a leader has rebuilt it{rest}",
+                named(&rebuilt)
+            ),
+            hint,
+            error: None,
+        };
+    }
+    let answer = format!("{} of {} voters answer node {own}", answering.len(), sight.voters.len());
+    if sight.role == Role::Leader {
+        let ms = sight.round_trip.as_millis();
+        return Trouble {
+            reason: format!(
+                "{answer}, but too few confirm in time that it leads (round trip {ms} ms): their disks or processors are slow"
+            ),
+            hint: "look at the disks and the load of the nodes; another leader is elected if it lasts".to_owned(),
+            error: None,
+        };
+    }
+    let since = match &sight.resigned {
+        Some(Resignation { at, reason }) => {
+            let ago = at.elapsed().as_secs();
+            format!("; node {own} stepped down as leader {ago} s ago: {reason}")
+        }
+        None => String::new(),
+    };
+    Trouble {
+        reason: format!("{answer}, and none of them leads: an election is under way{since}"),
+        hint: "wait some seconds; if it lasts, the voters may not reach each other: ask each with --endpoints"
+            .to_owned(),
+        error: None,
+    }
+}
+
+/// `node 1` or `nodes 1, 2`
+fn named<'a>(nodes: impl IntoIterator<Item = &'a u64>) -> String {
+    let nodes: Vec<&u64> = nodes.into_iter().collect();
+    let noun = if nodes.len() == 1 { "node" } else { "nodes" };
+    format!("{noun} {}", listed(nodes))
+}
+
+/// Logs troubles that last: once when one is noticed, and once when it is over.
+#[derive(Debug, Default)]
+pub(crate) struct TroubleLog {
+    began: Option<Instant>,
+    said: Option<String>,
+}
+
+impl TroubleLog {
+    pub(crate) fn note(&mut self, trouble: Option<&Trouble>) {
+        let Some(trouble) = trouble else {
+            self.began = None;
+            if self.said.take().is_some() {
+                tracing::info!("a majority confirms a leader again");
+            }
+            return;
+        };
+        let began = *self.began.get_or_insert_with(Instant::now);
+        // The hint names the nodes; the reason has times in it.
+        if began.elapsed() >= LOGGED_AFTER && self.said.as_ref() != Some(&trouble.hint) {
+            tracing::warn!(
+                reason = trouble.detail(),
+                hint = trouble.hint,
+                "nothing can be committed"
+            );
+            self.said = Some(trouble.hint.clone());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sight(role: Role, voters: u64, answering: &[u64], rebuilt: &[u64]) -> Sight {
+        Sight {
+            own: NodeId(1),
+            role,
+            voters: (1..=voters).collect(),
+            answering: answering.iter().copied().collect(),
+            rebuilt: rebuilt.iter().copied().collect(),
+            failing_leader: None,
+            errors: Vec::new(),
+            round_trip: Duration::from_millis(210),
+            resigned: None,
+        }
+    }
+
+    fn said(sight: &Sight) -> String {
+        let Trouble { reason, hint, .. } = explain(sight);
+        format!("{reason} | {hint}")
+    }
+
+    #[tokio::test]
+    async fn a_partition_names_the_nodes_that_do_not_answer() {
+        let said = said(&sight(Role::Follower, 5, &[2], &[]));
+        assert!(
+            said.contains("needs 3 of the 5 voters, and node 1 reaches only node 2"),
+            "{said}"
+        );
+        assert!(said.contains("no answer from nodes 3, 4, 5"), "{said}");
+        assert!(said.contains("restore the network"), "{said}");
+    }
+
+    #[tokio::test]
+    async fn nodes_that_run_are_not_to_be_started() {
+        for role in [Role::Leader, Role::Follower, Role::Candidate] {
+            let said = said(&sight(role, 3, &[2, 3], &[]));
+            assert!(
+                said.contains("3 of 3 voters answer") && !said.contains("start"),
+                "{said}"
+            );
+        }
+        let said = said(&sight(Role::Leader, 3, &[2, 3], &[]));
+        assert!(said.contains("round trip 210 ms"), "{said}");
+    }
+
+    #[tokio::test]
+    async fn a_node_that_is_being_rebuilt_is_no_vote() {
+        let said = said(&sight(Role::Follower, 3, &[2], &[2]));
+        assert!(
+            said.contains("no vote comes from node 2 until a leader has rebuilt it"),
+            "{said}"
+        );
+        assert!(said.contains("start node 3 with the data directory"), "{said}");
+    }
+}

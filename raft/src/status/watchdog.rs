@@ -1,0 +1,334 @@
+//! Watches over a node: keeps its status current, and notes when it cannot go on.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::{Instant as _, RaftMetrics, ServerState};
+use statemachine::NodeId;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use crate::consensus::campaign::Campaign;
+use crate::consensus::contacts::{self, Contacts};
+use crate::consensus::lead::Lead;
+use crate::consensus::leader_check::LeaderCheck;
+use crate::consensus::propose::Proposer;
+use crate::consensus::raft::Raft;
+use crate::consensus::recovery::Recovery;
+use crate::consensus::timing::Timing;
+use crate::engine::fatal::FatalLatch;
+use crate::error::{Fatal, FatalKind, Leader};
+use crate::net::RefusalCode;
+use crate::net::pool::Pool;
+use crate::net::refused_by::RefusedBy;
+use crate::state::machine::StateMachine;
+use crate::state::rebuild::Rebuild;
+use crate::status::trouble::{self, TroubleLog};
+use crate::status::{Member, Quorum, Role, Status, VoterChange};
+use crate::types::TypeConfig;
+
+/// Status is made anew at most this often...
+const PERIOD_MIN: Duration = Duration::from_millis(20);
+/// ...and at least this often, for times since last contact.
+const PERIOD_MAX: Duration = Duration::from_millis(500);
+
+/// A node that has heard from no leader for so many times the time after which a leader is unconfirmed cannot believe that
+/// its cluster commits. More than once, since a heartbeat may be late on a busy machine.
+const SILENT_LEASES: u32 = 3;
+
+/// For how long a node looks for a leader before it believes few that say it was removed.
+const REMOVED_AFTER: Duration = Duration::from_secs(10);
+
+/// What is watched.
+pub(crate) struct Watched {
+    pub own: NodeId,
+    pub raft: Raft,
+    pub proposer: Arc<Proposer>,
+    pub machine: StateMachine,
+    pub pool: Pool,
+    pub fatal: FatalLatch,
+    pub refused_by: RefusedBy,
+    pub recovery: Arc<Recovery>,
+    pub campaign: Arc<Campaign>,
+    pub lead: Arc<Lead>,
+    pub contacts: Arc<Contacts>,
+    pub timing: Arc<Timing>,
+    pub leader_check: Arc<LeaderCheck>,
+}
+
+impl Watched {
+    pub(crate) fn new(proposer: Arc<Proposer>, campaign: Arc<Campaign>, machine: StateMachine, pool: Pool) -> Self {
+        Self {
+            own: proposer.own,
+            raft: proposer.raft.clone(),
+            fatal: proposer.fatal.clone(),
+            lead: proposer.lead.clone(),
+            refused_by: pool.dialer.refused_by.clone(),
+            recovery: campaign.recovery.clone(),
+            contacts: campaign.timing.contacts.clone(),
+            timing: campaign.timing.clone(),
+            leader_check: Arc::default(),
+            proposer,
+            campaign,
+            machine,
+            pool,
+        }
+    }
+
+    /// Runs until the task is ended.
+    pub(crate) async fn run(self: Arc<Self>, sender: watch::Sender<Status>) {
+        let mut metrics = self.raft.metrics();
+        let mut refused_by = self.refused_by.watch();
+        let mut members = BTreeSet::new();
+        let mut troubles = TroubleLog::default();
+        loop {
+            let status = self.status();
+            if status.is_leader() {
+                self.proposer.take_over_clock();
+                if status.quorum.ok {
+                    self.campaign.heard.note();
+                }
+            }
+            troubles.note(status.trouble.as_ref());
+            let current: BTreeSet<u64> = status.members.iter().map(|m| m.node.0).collect();
+            if current != members {
+                self.pool.retain(&current);
+                members = current;
+            }
+            self.judge(&status, &refused_by.borrow_and_update());
+            sender.send_if_modified(|old| {
+                let changed = *old != status;
+                *old = status;
+                changed
+            });
+            sleep(PERIOD_MIN).await;
+            tokio::select! {
+                changed = metrics.changed() => if changed.is_err() {
+                    // openraft is gone: shut down, or stopped by an error that `judge` has seen.
+                    sleep(PERIOD_MAX).await;
+                },
+                _ = refused_by.changed() => {}
+                () = sleep(PERIOD_MAX) => {}
+            }
+        }
+    }
+
+    /// Whether the word of fewer than a majority is to be believed: nobody has led this node for a while.
+    ///
+    /// So it is after a recovery: most of those that the node knew are gone, and its cluster goes on without it. Why this
+    /// is safe: each of those who said so has proven by its certificate to be a member that this node knows, and tells
+    /// what its cluster has committed; nothing takes a node off the list of removed ones, so no old copy says it by
+    /// mistake. One that recovered alone although a majority was there is wrong, and does not stop that majority: it has
+    /// a leader. And a node that stops loses nothing: its disk is as it was.
+    fn nobody_leads(&self) -> bool {
+        self.campaign.heard.silence() > REMOVED_AFTER
+    }
+
+    /// Notes a reason to stop, if there is one.
+    fn judge(&self, status: &Status, refused_by: &BTreeMap<u64, RefusalCode>) {
+        if self.machine.publisher().view().state().cluster.is_removed(self.own) {
+            let detail = "the cluster has removed this node".to_owned();
+            self.fatal.set(Fatal::new(FatalKind::Removed, detail));
+        }
+        // One node may be behind; a majority cannot have made it up.
+        let by = |code| refused_by.values().filter(|found| **found == code).count();
+        let is_majority = |count: usize| count > 0 && count >= status.quorum.needed.max(1);
+        let removed = by(RefusalCode::Removed);
+        if is_majority(removed) || (removed > 0 && self.nobody_leads()) {
+            self.fatal
+                .set(Fatal::new(FatalKind::Removed, told(refused_by, self.own)));
+        }
+        let stale = by(RefusalCode::StaleDirectory);
+        if is_majority(stale) {
+            let detail = format!(
+                "{stale} nodes say that this data directory is an old copy, or not that of node {}: what the node \
+                 acknowledged since is not in it. Empty the directory and start the node again; the others rebuild it",
+                self.own
+            );
+            self.fatal.set(Fatal::new(FatalKind::Foreign, detail));
+        }
+        if let Err(error) = &self.raft.metrics().borrow_watched().running_state
+            && !matches!(error, openraft::errors::Fatal::Stopped)
+        {
+            self.fatal.set(Fatal::new(FatalKind::Internal, error.to_string()));
+        }
+    }
+
+    /// What is known now.
+    pub(crate) fn status(&self) -> Status {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let late = self.timing.unconfirmed_after();
+        // openraft goes on naming a leader that is gone.
+        let hears = self.campaign.heard.silence() <= late * SILENT_LEASES;
+        let follows = metrics.current_leader.is_some() && hears;
+        let recovering = self.recovery.is_recovering();
+        let mut rebuilt = self.contacts.empty(self.machine.publisher().view().position().revision);
+        rebuilt.extend(recovering.then_some(self.own.0));
+        let members = self.members(&metrics, follows, &rebuilt);
+        let failing_leader = self.leader_check.failing().filter(|_| follows);
+        let mut quorum = quorum(&metrics, &members, late, follows);
+        quorum.ok &= failing_leader.is_none();
+        let trouble = (!quorum.ok && !members.is_empty()).then(|| {
+            trouble::explain(&trouble::Sight {
+                own: self.own,
+                role: role(&metrics),
+                voters: members.iter().filter(|m| m.voter).map(|m| m.node.0).collect(),
+                answering: self.contacts.answering(),
+                rebuilt,
+                failing_leader,
+                errors: members.iter().filter_map(|m| self.contacts.error(m.node.0)).collect(),
+                round_trip: self.contacts.round_trip(),
+                resigned: self.lead.resignation(),
+            })
+        });
+        // A node without a membership cannot look for another leader, and goes by what it hears.
+        let leader = metrics.current_leader.filter(|_| hears || !members.is_empty());
+        let leader = leader.map(|leader| {
+            let endpoint = metrics.membership_config.get_node(&leader);
+            Leader {
+                node: NodeId(leader),
+                api: endpoint.map(|e| e.api.clone()).unwrap_or_default(),
+            }
+        });
+        let (applied, durable) = {
+            let view = self.machine.publisher().view();
+            (view.applied_index(), self.machine.shared.durable().map(|id| id.index))
+        };
+        Status {
+            node: self.own,
+            role: role(&metrics),
+            term: metrics.current_term,
+            leader,
+            last_log_index: metrics.last_log_index,
+            committed_index: metrics.cluster_committed.map(|id| id.index),
+            applied_index: applied,
+            durable_index: durable,
+            purged_index: metrics.purged.map(|id| id.index),
+            initialized: !members.is_empty(),
+            members,
+            quorum,
+            round_trip: Some(self.contacts.round_trip()).filter(|time| !time.is_zero()),
+            change: change(&metrics),
+            recovering,
+            arriving_bytes: *self.machine.shared.arriving.lock(),
+            trouble,
+            introduced: self.recovery.is_introduced(self.machine.publisher()),
+            fatal: self.fatal.get(),
+        }
+    }
+}
+
+/// Who said that this node was removed, and what to do.
+fn told(refused_by: &BTreeMap<u64, RefusalCode>, own: NodeId) -> String {
+    let by = refused_by.iter().filter(|(_, code)| **code == RefusalCode::Removed);
+    let by: Vec<String> = by.map(|(node, _)| node.to_string()).collect();
+    format!(
+        "node {} says that node {own} was removed from the cluster, by an operator or when the cluster was recovered \
+         without it. Its number cannot be used again. To use this machine: keep or empty the data directory, and have it \
+         join with a new number (`mesh members invite`)",
+        by.join(", ")
+    )
+}
+
+impl Watched {
+    /// `follows`: whether there is a leader that was heard from lately. Then it alone knows who answers; otherwise each
+    /// node tells whom it reaches. `rebuilt`: the nodes that are being rebuilt.
+    fn members(&self, metrics: &RaftMetrics<TypeConfig>, follows: bool, rebuilt: &BTreeSet<u64>) -> Vec<Member> {
+        let membership = metrics.membership_config.membership();
+        let voters: BTreeSet<u64> = membership.voter_ids().collect();
+        let leads = metrics.state == ServerState::Leader;
+        let is_settled = metrics
+            .cluster_committed
+            .is_some_and(|id| *id.leader_id == metrics.current_term);
+        let members = membership.nodes().map(|(id, endpoint)| {
+            let own = *id == metrics.id;
+            let matched = metrics.replication.as_ref().and_then(|r| r.get(id)).copied().flatten();
+            let matched_index = if own {
+                metrics.last_log_index
+            } else {
+                matched.map(|m| m.index)
+            };
+            let lag_entries = match (leads, metrics.last_log_index, matched_index) {
+                (true, Some(last), Some(matched)) => Some(last.saturating_sub(matched)),
+                _ => None,
+            };
+            let heard = metrics.heartbeat.as_ref().and_then(|h| h.get(id)).copied().flatten();
+            // A follower that answers has some entry in common with its leader, except in the first moment of a term.
+            let lost_its_log = leads && !own && heard.is_some() && matched.is_none() && is_settled;
+            let last_contact = match (leads, own) {
+                (true, false) => heard.map(|at| at.elapsed()),
+                (false, false) if !follows => self.contacts.silence(*id),
+                (false, _) if follows => None,
+                (_, _) => Some(Duration::ZERO),
+            };
+            Member {
+                node: NodeId(*id),
+                raft: endpoint.raft.clone(),
+                api: endpoint.api.clone(),
+                voter: voters.contains(id),
+                matched_index: matched_index.filter(|_| leads || own),
+                lag_entries,
+                rebuild: match self.machine.shared.rebuilds.of(*id).filter(|_| leads) {
+                    None => (rebuilt.contains(id) || lost_its_log).then(Rebuild::default),
+                    sent => sent,
+                },
+                last_contact,
+                round_trip: self.contacts.round_trip_to(*id),
+            }
+        });
+        members.collect()
+    }
+}
+
+fn role(metrics: &RaftMetrics<TypeConfig>) -> Role {
+    if metrics.running_state.is_err() {
+        return Role::Stopped;
+    }
+    match metrics.state {
+        ServerState::Learner => Role::Learner,
+        ServerState::Follower => Role::Follower,
+        ServerState::Candidate => Role::Candidate,
+        ServerState::Leader => Role::Leader,
+        ServerState::Shutdown => Role::Stopped,
+    }
+}
+
+fn change(metrics: &RaftMetrics<TypeConfig>) -> Option<VoterChange> {
+    match metrics.membership_config.membership().get_joint_config().as_slice() {
+        [from, .., to] => Some(VoterChange {
+            from: from.clone(),
+            to: to.clone(),
+        }),
+        [_] | [] => None,
+    }
+}
+
+/// `late`: a voter whose last answer to the leader is older does not count. `follows`: whether there is a leader that was
+/// heard from lately.
+fn quorum(metrics: &RaftMetrics<TypeConfig>, members: &[Member], late: Duration, follows: bool) -> Quorum {
+    let leads = metrics.state == ServerState::Leader;
+    // Without a leader members are asked once a second.
+    let late = if leads { late } else { contacts::SILENT_AFTER };
+    let fresh: BTreeSet<u64> = members
+        .iter()
+        .filter(|m| m.last_contact.is_some_and(|since| since <= late))
+        .map(|m| m.node.0)
+        .collect();
+    let configs = metrics.membership_config.membership().get_joint_config();
+    // While a change is under way a majority of each set is needed.
+    let ok_in_all = !configs.is_empty()
+        && configs
+            .iter()
+            .all(|set| set.intersection(&fresh).count() > set.len() / 2);
+    let voters = members.iter().filter(|m| m.voter).count();
+    Quorum {
+        voters,
+        needed: if voters == 0 { 0 } else { voters / 2 + 1 },
+        reachable: members.iter().filter(|m| m.voter && fresh.contains(&m.node.0)).count(),
+        // A node without a membership cannot tell.
+        ok: if leads { ok_in_all } else { follows && voters > 0 },
+    }
+}

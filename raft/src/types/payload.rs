@@ -1,0 +1,59 @@
+//! The payload of a log entry, and the result of applying it.
+
+use std::fmt;
+
+use bytes::Bytes;
+use openraft::EntryPayload;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use super::ids::Endpoint;
+
+pub(crate) type Payload = EntryPayload<Command, u64, Endpoint>;
+
+/// An encoded entry of the state machine. Encoded once, when it is proposed; decoded once per
+/// node, when it is applied; the same bytes on every disk and wire in between.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Command(pub(crate) Bytes);
+
+impl fmt::Debug for Command {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} bytes", self.0.len())
+    }
+}
+
+impl fmt::Display for Command {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(self, f)
+    }
+}
+
+/// What apply answers to the proposer on the same node.
+#[derive(Clone, Debug, Default)]
+pub struct Reply(pub(crate) Option<statemachine::Answer>);
+
+/// openraft asks for serde on everything it is given, though replies never leave the process and
+/// entries have their own encoding.
+macro_rules! never_serialized {
+    ($name:ident) => {
+        impl Serialize for $name {
+            fn serialize<S: Serializer>(&self, _: S) -> Result<S::Ok, S::Error> {
+                Err(serde::ser::Error::custom(concat!(
+                    stringify!($name),
+                    " is not serialized with serde"
+                )))
+            }
+        }
+
+        impl<'de> Deserialize<'de> for $name {
+            fn deserialize<D: Deserializer<'de>>(_: D) -> Result<Self, D::Error> {
+                Err(serde::de::Error::custom(concat!(
+                    stringify!($name),
+                    " is not serialized with serde"
+                )))
+            }
+        }
+    };
+}
+pub(crate) use never_serialized;
+
+never_serialized!(Reply);
