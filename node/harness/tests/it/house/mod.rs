@@ -5,7 +5,9 @@
 
 mod arrows;
 mod banned;
+mod circles;
 mod errors;
+mod imports;
 mod protection;
 mod source;
 mod tree;
@@ -20,6 +22,16 @@ fn none(complaints: &[String]) {
 #[test]
 fn dependencies_point_one_way() {
     none(&arrows::complaints(&Tree::load().manifests()));
+}
+
+#[test]
+fn raft_has_no_import_circle() {
+    none(&circles::complaints(&Tree::load().sources(), "raft/src"));
+}
+
+#[test]
+fn api_server_has_no_import_circle() {
+    none(&circles::complaints(&Tree::load().sources(), "api/server/src"));
 }
 
 #[test]
