@@ -1,6 +1,6 @@
 //! What every mutation takes, and how its answer is shown.
 
-use std::future::Future;
+use std::{fmt, future::Future};
 
 use api_client::{Answer, Client, Error, Meta, Mutation};
 use clap::Args;
@@ -57,6 +57,22 @@ impl MutationArgs {
     }
 }
 
+/// The effect of a mutation on its record, with the words that report it.
+#[derive(Debug, Clone, Copy)]
+pub enum Effect<'a> {
+    /// The record exists afterwards: "registered", "cordoned".
+    Changed(&'a str),
+    /// The record is gone, and the response holds its last state: "deregistered".
+    Removed(&'a str),
+}
+
+impl fmt::Display for Effect<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (Self::Changed(words) | Self::Removed(words)) = self;
+        f.write_str(words)
+    }
+}
+
 /// A record that commands change.
 pub trait Subject: Show + Sized {
     /// What it is, in one word, where it is: "active".
@@ -81,13 +97,13 @@ impl Subject for Peer {
     }
 }
 
-/// Carries out a mutation of a peer and shows the answer. `done` is what happened: "cordoned".
+/// Carries out a mutation of a peer and shows the answer.
 pub async fn peer<F>(
     app: &mut App<'_>,
     client: &Client,
     id: &str,
     args: &MutationArgs,
-    done: &str,
+    done: Effect<'_>,
     call: impl Fn() -> F,
 ) -> Result<Answer<Peer>, Failure>
 where
@@ -102,7 +118,7 @@ where
 pub async fn record<T, N, F>(
     app: &mut App<'_>,
     args: &MutationArgs,
-    done: &str,
+    done: Effect<'_>,
     now: impl Fn() -> N,
     call: impl Fn() -> F,
 ) -> Result<Answer<T>, Failure>
@@ -124,7 +140,7 @@ where
     }
     let (before, answer) = before_and_after(now, call).await?;
     let name = clean(&answer.message.name()).into_owned();
-    let removed = done == "deregistered";
+    let removed = matches!(done, Effect::Removed(_));
     let after = (!removed).then_some(&answer.message);
     let differences = T::differences(before.as_ref(), after)?;
     let colour = app.streams.colour;
@@ -180,7 +196,7 @@ where
 }
 
 /// Shows what was done to a record.
-pub fn show<T: Subject>(app: &mut App<'_>, answer: &Answer<T>, done: &str) -> Result<(), Failure> {
+pub fn show<T: Subject>(app: &mut App<'_>, answer: &Answer<T>, done: Effect<'_>) -> Result<(), Failure> {
     let record = &answer.message;
     match app.format() {
         Format::Table => {
@@ -197,9 +213,9 @@ pub fn show<T: Subject>(app: &mut App<'_>, answer: &Answer<T>, done: &str) -> Re
 }
 
 /// "cordoned (version 3, revision 41)"; says so where nothing changed or an earlier attempt did it.
-fn said<T: Subject>(record: &T, meta: &Meta, done: &str) -> String {
+fn said<T: Subject>(record: &T, meta: &Meta, done: Effect<'_>) -> String {
     let (version, changed) = (record.version(), record.changed_revision());
-    let removed = done == "deregistered";
+    let removed = matches!(done, Effect::Removed(_));
     if meta.replayed {
         return format!("{done} (version {version}; an earlier attempt with this key had done it)");
     }
@@ -214,7 +230,7 @@ fn said<T: Subject>(record: &T, meta: &Meta, done: &str) -> String {
             format!("unchanged{standing} (version {version}, since revision {changed})")
         }
         Some(revision) if removed => format!("{done} (revision {revision})"),
-        _ if removed => done.to_owned(),
+        _ if removed => done.to_string(),
         _ => format!("{done} (version {version}, revision {changed})"),
     }
 }

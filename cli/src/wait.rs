@@ -141,12 +141,11 @@ impl Spinner {
     /// How far it is. What it waits for comes before its step: a terminal cuts off the end.
     fn show(&self, operation: &Operation) {
         let mut message = clean(&operation.target).into_owned();
-        let progress = operations::progress(operation);
-        if progress != "-" {
+        if let Some(progress) = operations::progress(operation) {
             message.push_str(&format!(" {progress}"));
         }
         for part in [operation.detail.clone(), operations::step(operation)] {
-            if !part.is_empty() && part != "-" {
+            if !part.is_empty() {
                 message.push_str(&format!(" · {}", clean(&part)));
             }
         }

@@ -298,7 +298,8 @@ fn check_conditions(view: &View<'_>, handler: &dyn Handler, conditions: &Conditi
         return Ok(());
     }
     let Some(current) = current else {
-        return view.check(check::RECORD_ABSENT, 0, 0, true, || Rejection::MeshNotInitialized);
+        view.note(check::RECORD_ABSENT, 0, 0);
+        return Ok(());
     };
     view.check(check::RECORD_ABSENT, 1, 0, false, || Rejection::AlreadyExists {
         kind: kind.word().to_owned(),

@@ -65,14 +65,7 @@ impl View<'_> {
         passed: bool,
         rejection: impl FnOnce() -> Rejection,
     ) -> Result<(), Rejection> {
-        if let Some(Checks(made)) = self.checks {
-            made.borrow_mut().push(Check {
-                rule,
-                measured: measured.to_string(),
-                limit: limit.to_string(),
-                passed,
-            });
-        }
+        self.record_check(rule, measured, limit, passed);
         if passed { Ok(()) } else { Err(rejection()) }
     }
 
@@ -82,10 +75,24 @@ impl View<'_> {
     /// What `checked` says.
     pub fn check_form(&self, rule: &'static Rule, checked: Result<(), Rejection>) -> Result<(), Rejection> {
         let (measured, limit) = checked.as_ref().err().map(Rejection::measure).unwrap_or_default();
-        let passed = checked.is_ok();
-        self.check(rule, measured, limit, passed, || {
-            checked.err().unwrap_or(Rejection::MeshNotInitialized)
-        })
+        self.record_check(rule, measured, limit, checked.is_ok());
+        checked
+    }
+
+    /// Adds a passed check to the preview of a dry run. It cannot reject the command.
+    pub fn note(&self, rule: &'static Rule, measured: impl Display, limit: impl Display) {
+        self.record_check(rule, measured, limit, true);
+    }
+
+    fn record_check(&self, rule: &'static Rule, measured: impl Display, limit: impl Display, passed: bool) {
+        if let Some(Checks(made)) = self.checks {
+            made.borrow_mut().push(Check {
+                rule,
+                measured: measured.to_string(),
+                limit: limit.to_string(),
+                passed,
+            });
+        }
     }
 }
 

@@ -1,5 +1,6 @@
-//! The table of error codes, as far as a caller needs it: which process exit code each becomes.
+//! Exit codes of errors. Those of the contract's codes come from the table in [`proto::codes`].
 
+use proto::codes;
 use tonic::Code;
 
 /// The exit code of `mesh` for an error code of the contract.
@@ -9,11 +10,8 @@ use tonic::Code;
 /// open set, so a code that is not in the table is judged by the gRPC status that came with it.
 pub fn exit_code(code: &str, status: Code) -> u8 {
     match code {
-        "pending_approval" => 0,
-        "invalid_argument" | "token_mismatch" | "too_large" | "unsupported_media_type" => 2,
-        "unauthenticated" | "credential_expired" | "scope_missing" => 4,
-        "not_found"
-        | "unhealthy"
+        // Only the SDK and the command line produce these codes.
+        "unhealthy"
         | "denied"
         | "declined"
         | "differs"
@@ -21,22 +19,17 @@ pub fn exit_code(code: &str, status: Code) -> u8 {
         | "operation_cancelled"
         | "audit_broken"
         | "backup_damaged" => 1,
-        "already_exists"
-        | "etag_mismatch"
-        | "approval_stale"
-        | "idempotency_key_reused"
-        | "idempotency_key_expired" => 5,
-        "confirmation_required"
-        | "if_match_required"
-        | "rate_limited"
-        | "resource_exhausted"
-        | "compacted"
-        | "diverged"
-        | "no_space" => 6,
-        "not_leader" | "unavailable" | "not_active" | "future" | "internal" => 3,
-        "deadline_exceeded" => 7,
         "interrupted" => 130,
-        _ => exit_code_of_status(status),
+        _ => match codes::Code::of(code) {
+            codes::Code::Rule => exit_code_of_status(status),
+            // As released, these follow the status too. The result differs from the table only for a local error.
+            codes::Code::RevisionMismatch
+            | codes::Code::MethodNotAllowed
+            | codes::Code::NotAcceptable
+            | codes::Code::WatchTooSlow
+            | codes::Code::Unimplemented => exit_code_of_status(status),
+            general => general.exit(),
+        },
     }
 }
 
@@ -108,6 +101,8 @@ mod tests {
             ("diverged", Code::OutOfRange, 6),
             ("no_space", Code::ResourceExhausted, 6),
             ("internal", Code::Internal, 3),
+            ("unimplemented", Code::Unimplemented, 2),
+            ("unimplemented", Code::Unknown, 3),
             ("interrupted", Code::Cancelled, 130),
             ("pending_approval", Code::FailedPrecondition, 0),
         ];

@@ -46,6 +46,15 @@ pub fn duration(ms: u64) -> prost_types::Duration {
     }
 }
 
+/// Converts a duration of the contract. Returns `None` if its seconds or its nanoseconds are negative.
+#[must_use]
+pub fn checked_duration(given: prost_types::Duration) -> Option<std::time::Duration> {
+    if given.seconds < 0 || given.nanos < 0 {
+        return None;
+    }
+    given.try_into().ok()
+}
+
 /// A signed point of the chain, with the certificate that it was signed under.
 #[must_use]
 pub fn checkpoint(mesh: &MeshState, checkpoint: &Checkpoint) -> proto::v1::AuditCheckpoint {

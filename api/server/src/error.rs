@@ -3,7 +3,6 @@
 mod membership;
 mod wire;
 
-use prost::Name;
 use proto::{
     codes::Code,
     methods::Scope,
@@ -323,12 +322,6 @@ impl From<raft::error::Error> for Error {
         error.uncertain = uncertain;
         error
     }
-}
-
-/// The full name of the document's message, so that nobody spells it twice.
-#[must_use]
-pub fn problem_name() -> String {
-    Problem::full_name()
 }
 
 #[cfg(test)]

@@ -21,13 +21,20 @@ pub fn state(state: operation::State) -> Text {
     }
 }
 
-/// `3/10`, or `-` where nothing had to move.
-pub fn progress(operation: &Operation) -> String {
-    if operation.total == 0 {
-        "-".to_owned()
-    } else {
-        format!("{}/{}", operation.done, operation.total)
-    }
+/// Returns `3/10`, or `None` if nothing had to move.
+pub fn progress(operation: &Operation) -> Option<String> {
+    (operation.total != 0).then(|| format!("{}/{}", operation.done, operation.total))
+}
+
+fn progress_cell(operation: &Operation) -> Text {
+    progress(operation).unwrap_or_else(|| "-".to_owned()).into()
+}
+
+/// Returns the step, the progress and the detail, without those that are empty.
+pub fn summary(operation: &Operation) -> impl Iterator<Item = String> {
+    let progress = progress(operation).unwrap_or_default();
+    let parts = [step(operation), progress, operation.detail.clone()];
+    parts.into_iter().filter(|part| !part.is_empty())
 }
 
 /// The step that is under way, or was last.
@@ -70,7 +77,7 @@ impl Show for Operation {
             word(self.kind().as_str_name()).into(),
             Text::new(&self.target),
             state(self.state()),
-            progress(self).into(),
+            progress_cell(self),
             Text::new(&self.actor),
             if look.wide {
                 rfc3339(started).into()
@@ -102,7 +109,7 @@ impl Show for Operation {
             ("target", Text::new(&self.target)),
             ("state", state(self.state())),
             ("detail", Text::new(&self.detail)),
-            ("progress", progress(self).into()),
+            ("progress", progress_cell(self)),
             ("waiting since", time(&self.waiting_since).into()),
             // Of what has ended well it says nothing any more.
             (

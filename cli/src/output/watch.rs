@@ -206,15 +206,7 @@ fn progress(before: &Operation, after: &Operation) -> String {
         let word = |operation: &Operation| super::word(operation.state().as_str_name());
         parts.push(format!("{} -> {}", word(before), word(after)));
     }
-    for part in [
-        operations::step(after),
-        operations::progress(after),
-        after.detail.clone(),
-    ] {
-        if !part.is_empty() && part != "-" {
-            parts.push(part);
-        }
-    }
+    parts.extend(operations::summary(after));
     parts.join(", ")
 }
 

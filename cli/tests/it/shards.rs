@@ -839,7 +839,11 @@ async fn bad_input_is_refused_before_the_wire() {
 /// Every command that a refusal's hint names is there, just as it is written.
 #[test]
 fn hints_name_commands_that_exist() {
-    let words = include_str!("../../../statemachine/src/rejection/words.rs");
+    let table = concat!(env!("CARGO_MANIFEST_DIR"), "/../statemachine/src/rejection");
+    let sections = std::fs::read_dir(table).unwrap();
+    let words: String = sections
+        .map(|file| std::fs::read_to_string(file.unwrap().path()).unwrap())
+        .collect();
     let mut tried = 0;
     for quoted in words.split('`').filter(|quoted| quoted.starts_with("mesh ")) {
         let line = quoted

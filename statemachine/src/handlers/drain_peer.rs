@@ -4,11 +4,12 @@ use std::{collections::BTreeSet, ops::RangeInclusive};
 
 use serde::{Deserialize, Serialize};
 
-use super::{peer, room, status_reason};
+use super::{check_operations_limit, peer, status_reason};
 use crate::{
     Effects, Event, Handler, OperationId, PeerId, Record, Rejection, Rule, View, check,
     plan::{drain, drain_peers},
     record::{Deadline, Kind, Meta, Operation, OperationKind, OperationState, Peer, PeerStatus, Terms},
+    rejection::check_duration,
 };
 
 /// How long a drain may be given, in ms: a second to thirty days.
@@ -101,16 +102,7 @@ impl Handler for DrainPeerWithTerms {
 
 /// Checks a deadline against its range.
 pub(super) fn check_deadline(deadline_ms: Option<u64>) -> Result<(), Rejection> {
-    match deadline_ms {
-        Some(ms) if !DEADLINE_MS.contains(&ms) => {
-            let (min, max) = (DEADLINE_MS.start(), DEADLINE_MS.end());
-            Err(Rejection::invalid(
-                "deadline",
-                format!("{ms} ms is not within {min} to {max} ms"),
-            ))
-        }
-        Some(_) | None => Ok(()),
-    }
+    deadline_ms.map_or(Ok(()), |ms| check_duration("deadline", ms, DEADLINE_MS))
 }
 
 pub(super) fn terms(view: &View<'_>, deadline_ms: Option<u64>, forced: bool) -> Terms {
@@ -145,17 +137,7 @@ fn change_terms(view: &View<'_>, peer: &Peer, terms: &Terms) -> Effects {
 
 /// Begins the drain of one peer that is not set aside yet.
 fn begin(view: &View<'_>, before: &Peer, terms: Terms) -> Result<Effects, Rejection> {
-    let (measured, limit) = (
-        view.mesh.operations_running(),
-        view.mesh.settings().operations_running_max,
-    );
-    room(
-        view,
-        check::OPERATIONS_BELOW_LIMIT,
-        "running operations",
-        measured,
-        limit,
-    )?;
+    check_operations_limit(view)?;
     // A setting of level 2: 0 below it.
     let needed = if terms.forced {
         0
@@ -168,7 +150,7 @@ fn begin(view: &View<'_>, before: &Peer, terms: Terms) -> Result<Effects, Reject
     }
     if !terms.forced {
         super::shards_have_a_place(view, &before.id)?;
-        super::show_held(view, [&before.id])?;
+        super::show_held(view, [&before.id]);
     }
     let id = OperationId::at(view.position);
     Ok(make_room(view, 1).and(started(view, before, id, terms)))

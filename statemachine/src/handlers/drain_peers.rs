@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::{
+    check_operations_limit,
     drain_peer::{check_active_left, check_deadline, make_room, terms},
-    room,
 };
 use crate::{
     Effects, Event, Handler, MeshState, OperationId, PeerId, Record, Rejection, Rule, View, check,
@@ -124,21 +124,11 @@ impl Handler for DrainPeers {
         view.check_form(check::FORM, selector.as_ref().map(|_| ()).map_err(Clone::clone))?;
         let choice = drain_peers::choose(view.mesh, &selector?);
         self.check_choice(view, &choice)?;
-        let (measured, limit) = (
-            view.mesh.operations_running(),
-            view.mesh.settings().operations_running_max,
-        );
-        room(
-            view,
-            check::OPERATIONS_BELOW_LIMIT,
-            "running operations",
-            measured,
-            limit,
-        )?;
+        check_operations_limit(view)?;
         if !self.forced {
             let going: BTreeSet<&PeerId> = choice.peers.iter().collect();
             check_active_left(view, &going, drain_peers::needed(view.mesh))?;
-            super::show_held(view, going)?;
+            super::show_held(view, going);
         }
         let operation = self.operation(view, choice.peers);
         Ok(make_room(view, 1)

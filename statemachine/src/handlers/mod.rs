@@ -149,6 +149,19 @@ fn room(view: &View<'_>, rule: &'static Rule, what: &str, measured: u64, limit: 
     })
 }
 
+/// Rejects a new operation if `limits.operations_running` is reached.
+fn check_operations_limit(view: &View<'_>) -> Result<(), Rejection> {
+    let running = view.mesh.operations_running();
+    let limit = view.mesh.settings().operations_running_max;
+    room(
+        view,
+        check::OPERATIONS_BELOW_LIMIT,
+        "running operations",
+        running,
+        limit,
+    )
+}
+
 /// What is kept of why a peer is not active. Feature level 1 keeps nothing.
 fn status_reason(view: &View<'_>, status: PeerStatus) -> String {
     match status {
@@ -177,21 +190,20 @@ fn shards_have_a_place(view: &View<'_>, going: &PeerId) -> Result<(), Rejection>
     // Those that are about to be drained as well are no reason to refuse: it may be undone before their turn.
     let nobody = BTreeSet::new();
     let takes = |namespace: &NamespaceId| somebody_takes(view.mesh, namespace, going, &nobody);
-    let stranded = owned.iter().find(|namespace| !takes(namespace));
-    let measured = stranded.map_or_else(
-        || format!("somebody in each of {} namespaces", owned.len()),
-        |namespace| format!("nobody for {namespace}{}", others(view, going, namespace)),
-    );
-    view.check(
-        check::SHARDS_HAVE_A_PLACE,
-        measured,
-        "somebody in each",
-        stranded.is_none(),
-        || Rejection::NoEligiblePeer {
-            peer: Some(going.clone()),
-            namespace: stranded.map_or_else(NamespaceId::least, |namespace| (*namespace).clone()),
-        },
-    )
+    let (rule, limit) = (check::SHARDS_HAVE_A_PLACE, "somebody in each");
+    let Some(&stranded) = owned.iter().find(|namespace| !takes(namespace)) else {
+        view.note(
+            rule,
+            format_args!("somebody in each of {} namespaces", owned.len()),
+            limit,
+        );
+        return Ok(());
+    };
+    let measured = format!("nobody for {stranded}{}", others(view, going, stranded));
+    view.check(rule, measured, limit, false, || Rejection::NoEligiblePeer {
+        peer: Some(going.clone()),
+        namespace: stranded.clone(),
+    })
 }
 
 /// How the other peers are that a namespace selects, where none of them takes shards, in words.
@@ -218,18 +230,16 @@ fn others(view: &View<'_>, going: &PeerId, namespace: &NamespaceId) -> String {
 }
 
 /// Shows who previews a drain the shards that are paused or disabled: it would wait for them. Refuses nothing.
-fn show_held<'a>(view: &View<'_>, going: impl IntoIterator<Item = &'a PeerId>) -> Result<(), Rejection> {
+fn show_held<'a>(view: &View<'_>, going: impl IntoIterator<Item = &'a PeerId>) {
     if view.checks.is_none() {
-        return Ok(());
+        return;
     }
     let (held, named) = drain::held(view.mesh, going);
     if held == 0 {
-        return Ok(());
+        return;
     }
     let measured = format!("{held} ({named}): the drain waits until they are resumed, enabled or left behind");
-    view.check(check::HELD_SHARDS_NOTED, measured, "any number", true, || {
-        Rejection::MeshNotInitialized
-    })
+    view.note(check::HELD_SHARDS_NOTED, measured, "any number");
 }
 
 /// The same with the progress of drains whose peers hold something else by it.

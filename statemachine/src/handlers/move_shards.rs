@@ -128,7 +128,7 @@ impl Handler for MoveShard {
                 why: measured.to_owned(),
             },
         )?;
-        show_silent(view, before, target)?;
+        show_silent(view, before, target);
         for held in Running::now(view.mesh).held_against(view.mesh, before, &self.to) {
             room(view, held.rule, &held.what, held.now, held.limit)?;
         }
@@ -368,9 +368,9 @@ fn waits_for_source(view: &View<'_>, shard: &Shard, hand_off: HandOff) -> bool {
 
 /// Shows who previews a move that its target was never heard, where others are that the namespace selects. Refuses nothing: by
 /// hand a shard goes wherever it is sent.
-fn show_silent(view: &View<'_>, shard: &Shard, target: &Peer) -> Result<(), Rejection> {
+fn show_silent(view: &View<'_>, shard: &Shard, target: &Peer) {
     if view.checks.is_none() || is_heard(target) {
-        return Ok(());
+        return;
     }
     let selector = view.mesh.selector(&shard.id.namespace);
     let selected = |peer: &Peer| {
@@ -384,15 +384,13 @@ fn show_silent(view: &View<'_>, shard: &Shard, target: &Peer) -> Result<(), Reje
         .filter(|peer| is_heard(peer) && selected(peer))
         .count();
     if heard == 0 {
-        return Ok(());
+        return;
     }
     let measured = format!(
         "{} was never heard, {heard} others were: it is not asked to get ready",
         target.id
     );
-    view.check(check::SILENT_TARGET_NOTED, measured, "any peer", true, || {
-        Rejection::MeshNotInitialized
-    })
+    view.note(check::SILENT_TARGET_NOTED, measured, "any peer");
 }
 
 /// Why a peer is not given a shard; none where it is.

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{drain_peer::make_room, namespace, room};
+use super::{check_operations_limit, drain_peer::make_room, namespace, room};
 use crate::{
     Effects, Event, Handler, NamespaceId, OperationId, Record, Rejection, Rule, View, check,
     record::{
@@ -212,17 +212,7 @@ pub(super) fn begin(
     steps: &[&str],
     total: u32,
 ) -> Result<(Effects, OperationId), Rejection> {
-    let (measured, limit) = (
-        view.mesh.operations_running(),
-        view.mesh.settings().operations_running_max,
-    );
-    room(
-        view,
-        check::OPERATIONS_BELOW_LIMIT,
-        "running operations",
-        measured,
-        limit,
-    )?;
+    check_operations_limit(view)?;
     let id = OperationId::at(view.position);
     let steps = steps.iter().enumerate().map(|(at, name)| Step {
         name: (*name).to_owned(),

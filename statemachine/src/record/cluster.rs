@@ -6,7 +6,7 @@ use super::{
     Attributes, Meta, check_attributes,
     peer::{check_endpoint, check_word},
 };
-use crate::{ClusterId, Rejection};
+use crate::{ClusterId, Rejection, rejection::check_range};
 
 /// The most owners of a cluster, and the longest name of one, in bytes.
 pub const OWNERS_MAX: usize = 16;
@@ -78,10 +78,7 @@ impl ClusterSpec {
     /// [`Rejection::InvalidArgument`] naming the first field that is wrong, and why.
     pub fn check(&self) -> Result<(), Rejection> {
         check_word("region", &self.region)?;
-        if self.priority > PRIORITY_MAX {
-            let why = format!("{} is not within 0 to {PRIORITY_MAX}", self.priority);
-            return Err(Rejection::invalid("priority", why));
-        }
+        check_range("priority", self.priority.into(), 0..=PRIORITY_MAX.into())?;
         if self.owners.is_empty() {
             let why = "a cluster needs somebody who answers for it: name at least one owner";
             return Err(Rejection::invalid("owners", why));

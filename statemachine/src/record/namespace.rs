@@ -5,7 +5,9 @@ use std::ops::RangeInclusive;
 use serde::{Deserialize, Serialize};
 
 use super::{Meta, peer::check_word};
-use crate::{NamespaceId, OperationId, PeerId, Rejection, selector::Selector, strategy::SHARDS_MAX};
+use crate::{
+    NamespaceId, OperationId, PeerId, Rejection, rejection::check_range, selector::Selector, strategy::SHARDS_MAX,
+};
 
 /// The most replicas of a shard beside its owner.
 pub const REPLICAS_MAX: u32 = 6;
@@ -95,19 +97,11 @@ impl NamespaceSpec {
     /// # Errors
     /// [`Rejection::InvalidArgument`] naming the first field that is wrong, and why.
     pub fn check(&self, level: u32) -> Result<(), Rejection> {
-        let within = |field: &str, value: u64, range: RangeInclusive<u64>| {
-            let why = || format!("{value} is not within {} to {}", range.start(), range.end());
-            if range.contains(&value) {
-                Ok(())
-            } else {
-                Err(Rejection::invalid(field, why()))
-            }
-        };
-        within("shards", self.shards.into(), 1..=SHARDS_MAX.into())?;
-        within("replicas", self.replicas.into(), 0..=REPLICAS_MAX.into())?;
-        within("policy.movesMax", self.policy.moves_max.into(), 1..=MOVES_MAX.into())?;
-        within("policy.step", self.policy.step_ms, STEP_MS)?;
-        within(
+        check_range("shards", self.shards.into(), 1..=SHARDS_MAX.into())?;
+        check_range("replicas", self.replicas.into(), 0..=REPLICAS_MAX.into())?;
+        check_range("policy.movesMax", self.policy.moves_max.into(), 1..=MOVES_MAX.into())?;
+        check_range("policy.step", self.policy.step_ms, STEP_MS)?;
+        check_range(
             "policy.movedPermilleMax",
             self.policy.moved_permille_max.into(),
             0..=1_000,

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Attributes, Meta};
-use crate::{ClusterId, OperationId, PeerId, Rejection};
+use crate::{ClusterId, OperationId, PeerId, Rejection, rejection::check_range};
 
 /// The most labels, and the most metadata entries, of one record.
 pub const ATTRIBUTES_MAX: usize = 64;
@@ -143,13 +143,7 @@ impl PeerSpec {
         }
         check_attributes("labels", &self.labels)?;
         check_attributes("metadata", &self.metadata)?;
-        if !(1..=WEIGHT_MAX).contains(&self.weight) {
-            return Err(Rejection::invalid(
-                "weight",
-                format!("{} is not within 1 to {WEIGHT_MAX}", self.weight),
-            ));
-        }
-        Ok(())
+        check_range("weight", self.weight.into(), 1..=WEIGHT_MAX.into())
     }
 }
 

@@ -2,6 +2,9 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, missing_docs)]
 
+// `rejection_samples` is shared with `api/server`, which knows the crate by this name.
+extern crate meshkit_statemachine as statemachine;
+
 mod approvals;
 mod avoid;
 mod backup;
@@ -12,6 +15,7 @@ mod handlers;
 mod presence;
 mod properties;
 mod protection;
+mod rejection_samples;
 mod reshape;
 mod room;
 mod sessions;

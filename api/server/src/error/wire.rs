@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, header};
+use http_body_util::Full;
 use prost::Message;
 use proto::{codes::Code, v1::Problem};
 use tonic::{Status, metadata::MetadataMap};
@@ -139,7 +140,7 @@ impl Error {
         let taken = self.taken();
         let is_problem = taken.is_none();
         let body = taken.unwrap_or_else(|| self.document(request_id).to_string());
-        let mut response = http::Response::new(crate::body::full(body));
+        let mut response = http::Response::new(tonic::body::Body::new(Full::new(Bytes::from(body))));
         *response.status_mut() =
             http::StatusCode::from_u16(self.code.http()).unwrap_or(http::StatusCode::INTERNAL_SERVER_ERROR);
         let headers = response.headers_mut();

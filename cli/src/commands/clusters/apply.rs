@@ -15,7 +15,7 @@ use crate::{
     app::App,
     failure::Failure,
     labels,
-    mutation::{self, MutationArgs},
+    mutation::{self, Effect, MutationArgs},
 };
 
 /// A descriptor is never larger.
@@ -102,7 +102,7 @@ pub async fn run(app: &mut App<'_>, mut args: Args) -> Result<(), Failure> {
     args.mutation.apply(&mut request);
     let now = || client.get_cluster(GetClusterRequest { id: request.id.clone() });
     let call = || client.apply_cluster(request.clone());
-    mutation::record(app, &args.mutation, "applied", now, call).await?;
+    mutation::record(app, &args.mutation, Effect::Changed("applied"), now, call).await?;
     Ok(())
 }
 

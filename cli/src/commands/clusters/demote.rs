@@ -5,7 +5,7 @@ use proto::v1::{DemoteClusterRequest, GetClusterRequest};
 use crate::{
     app::App,
     failure::Failure,
-    mutation::{self, MutationArgs},
+    mutation::{self, Effect, MutationArgs},
 };
 
 /// Which cluster.
@@ -30,6 +30,6 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     args.mutation.apply(&mut request);
     let now = || client.get_cluster(GetClusterRequest { id: args.id.clone() });
     let call = || client.demote_cluster(request.clone());
-    mutation::record(app, &args.mutation, "demoted", now, call).await?;
+    mutation::record(app, &args.mutation, Effect::Changed("demoted"), now, call).await?;
     Ok(())
 }

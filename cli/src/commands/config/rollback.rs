@@ -6,7 +6,7 @@ use crate::{
     app::App,
     failure::Failure,
     history_loss,
-    mutation::{self, MutationArgs},
+    mutation::{self, Effect, MutationArgs},
     output::Format,
 };
 
@@ -39,7 +39,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         _ => Vec::new(),
     };
     let call = || client.rollback_config(request.clone());
-    let answer = mutation::record(app, &args.mutation, "rolled back", now, call).await?;
+    let answer = mutation::record(app, &args.mutation, Effect::Changed("rolled back"), now, call).await?;
     super::tell_values(app, &answer.message, |setting| {
         let before = before.iter().find(|before| before.name == setting.name);
         before.is_some_and(|before| before.value != setting.value)

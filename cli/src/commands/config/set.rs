@@ -9,7 +9,7 @@ use crate::{
     app::App,
     failure::Failure,
     history_loss, labels,
-    mutation::{self, MutationArgs},
+    mutation::{self, Effect, MutationArgs},
 };
 
 /// What to set and what to return to its default. Settings that are not named stay.
@@ -41,7 +41,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     history_loss::confirm(app, &args.mutation, client.patch_config(look)).await?;
     let now = || client.get_config(GetConfigRequest {});
     let call = || client.patch_config(request.clone());
-    let answer = mutation::record(app, &args.mutation, "set", now, call).await?;
+    let answer = mutation::record(app, &args.mutation, Effect::Changed("set"), now, call).await?;
     super::tell_values(app, &answer.message, |setting| {
         request.settings.contains_key(&setting.name)
     })?;

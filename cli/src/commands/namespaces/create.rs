@@ -11,7 +11,7 @@ use super::PolicyArgs;
 use crate::{
     app::App,
     failure::Failure,
-    mutation::{self, MutationArgs},
+    mutation::{self, Effect, MutationArgs},
     output::shell_word,
     values,
     wait::WaitArgs,
@@ -74,7 +74,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     }
     let now = || client.get_namespace(GetNamespaceRequest { id: args.id.clone() });
     let call = || client.create_namespace(request.clone());
-    let answer = mutation::record(app, &args.mutation, "created", now, call).await?;
+    let answer = mutation::record(app, &args.mutation, Effect::Changed("created"), now, call).await?;
     super::tell_operation(app, &answer);
     bare(app, &client, &request.selector).await;
     Ok(())

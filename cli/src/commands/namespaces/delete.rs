@@ -5,7 +5,7 @@ use proto::v1::{DeleteNamespaceRequest, GetNamespaceRequest};
 use crate::{
     app::App,
     failure::Failure,
-    mutation::{self, MutationArgs},
+    mutation::{self, Effect, MutationArgs},
     output::clean,
     prompt, values,
     wait::WaitArgs,
@@ -51,7 +51,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     }
     let now = || client.get_namespace(GetNamespaceRequest { id: args.id.clone() });
     let call = || client.delete_namespace(request.clone());
-    let answer = mutation::record(app, &args.mutation, "deleting", now, call).await?;
+    let answer = mutation::record(app, &args.mutation, Effect::Changed("deleting"), now, call).await?;
     super::tell_operation(app, &answer);
     Ok(())
 }

@@ -6,7 +6,7 @@ use super::PolicyArgs;
 use crate::{
     app::App,
     failure::Failure,
-    mutation::{self, MutationArgs},
+    mutation::{self, Effect, MutationArgs},
     values,
 };
 
@@ -48,6 +48,6 @@ pub async fn run(app: &mut App<'_>, mut args: Args) -> Result<(), Failure> {
     args.mutation.apply(&mut request);
     let now = || client.get_namespace(get());
     let call = || client.set_namespace_policy(request.clone());
-    mutation::record(app, &args.mutation, "changed", now, call).await?;
+    mutation::record(app, &args.mutation, Effect::Changed("changed"), now, call).await?;
     Ok(())
 }

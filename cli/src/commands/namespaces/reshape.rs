@@ -6,7 +6,7 @@ use proto::v1::{GetNamespaceRequest, ReshapeNamespaceRequest, SimulateShardsRequ
 use crate::{
     app::App,
     failure::Failure,
-    mutation::{self, MutationArgs},
+    mutation::{self, Effect, MutationArgs},
     output::{clean, count, percent},
     prompt, values,
     wait::WaitArgs,
@@ -71,7 +71,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     }
     let now = || client.get_namespace(GetNamespaceRequest { id: args.id.clone() });
     let call = || client.reshape_namespace(request.clone());
-    let answer = mutation::record(app, &args.mutation, "reshaping", now, call).await?;
+    let answer = mutation::record(app, &args.mutation, Effect::Changed("reshaping"), now, call).await?;
     super::tell_operation(app, &answer);
     if args.mutation.dry_run && !app.format().is_machine() {
         let said = would_move(&client, &request).await?;

@@ -39,14 +39,8 @@ fn version(app: &mut App<'_>, operation: &Operation) -> Result<(), Failure> {
         Format::Table | Format::Wide => {
             let state = operations::state(operation.state()).paint(app.streams.colour);
             let mut line = format!("{} {state}", clean(&operation.target));
-            for part in [
-                operations::step(operation),
-                operations::progress(operation),
-                operation.detail.clone(),
-            ] {
-                if !part.is_empty() && part != "-" {
-                    line.push_str(&format!(", {}", clean(&part)));
-                }
+            for part in operations::summary(operation) {
+                line.push_str(&format!(", {}", clean(&part)));
             }
             line.push('\n');
             line

@@ -6,7 +6,7 @@ use super::which::{self, Meant, Which};
 use crate::{
     app::App,
     failure::Failure,
-    mutation::{self, MutationArgs},
+    mutation::{self, Effect, MutationArgs},
 };
 
 /// Which peers.
@@ -26,7 +26,10 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     match args.which.meant() {
         Meant::Several(selector) => which::each(app, &client, &selector, &args.mutation, "cordoned", call).await,
         Meant::One(id) => {
-            mutation::peer(app, &client, &id, &args.mutation, "cordoned", || call(id.clone())).await?;
+            mutation::peer(app, &client, &id, &args.mutation, Effect::Changed("cordoned"), || {
+                call(id.clone())
+            })
+            .await?;
             Ok(())
         }
     }

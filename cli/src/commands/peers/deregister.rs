@@ -5,7 +5,7 @@ use proto::v1::DeregisterPeerRequest;
 use crate::{
     app::App,
     failure::Failure,
-    mutation::{self, MutationArgs},
+    mutation::{self, Effect, MutationArgs},
     output::clean,
     prompt,
 };
@@ -29,6 +29,14 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     };
     args.mutation.apply(&mut request);
     let call = || client.deregister_peer(request.clone());
-    mutation::peer(app, &client, &args.id, &args.mutation, "deregistered", call).await?;
+    mutation::peer(
+        app,
+        &client,
+        &args.id,
+        &args.mutation,
+        Effect::Removed("deregistered"),
+        call,
+    )
+    .await?;
     Ok(())
 }

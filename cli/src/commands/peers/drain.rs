@@ -12,7 +12,7 @@ use super::{
 use crate::{
     app::App,
     failure::Failure,
-    mutation::{self, MutationArgs},
+    mutation::{self, Effect, MutationArgs},
     output::{clean, word},
     prompt,
     wait::{self, WaitArgs},
@@ -93,7 +93,7 @@ async fn one(
     args.apply(&mut request);
     if !wait.wait || args.dry_run {
         let call = || client.drain_peer(request.clone());
-        let answer = mutation::peer(app, client, id, args, "draining", call).await?;
+        let answer = mutation::peer(app, client, id, args, Effect::Changed("draining"), call).await?;
         let operation = answer.message.operation;
         if !operation.is_empty() && !args.dry_run {
             app.tell(&format!("follow it with `mesh operations watch {}`", clean(&operation)));

@@ -6,7 +6,7 @@ use crate::{
     app::App,
     failure::Failure,
     labels::{self, Change},
-    mutation::{self, MutationArgs},
+    mutation::{self, Effect, MutationArgs},
 };
 
 /// Which peer, and what to set and remove.
@@ -38,7 +38,15 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     };
     args.mutation.apply(&mut request);
     let call = || client.patch_peer(request.clone());
-    mutation::peer(app, &client, &args.id, &args.mutation, "labelled", call).await?;
+    mutation::peer(
+        app,
+        &client,
+        &args.id,
+        &args.mutation,
+        Effect::Changed("labelled"),
+        call,
+    )
+    .await?;
     labels::tell_selectors(app, &request.labels);
     Ok(())
 }

@@ -6,7 +6,7 @@ use crate::{
     app::App,
     failure::Failure,
     labels,
-    mutation::{self, MutationArgs},
+    mutation::{self, Effect, MutationArgs},
 };
 
 /// The peer to add.
@@ -58,7 +58,15 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     };
     args.mutation.apply(&mut request);
     let call = || client.register_peer(request.clone());
-    mutation::peer(app, &client, &args.id, &args.mutation, "registered", call).await?;
+    mutation::peer(
+        app,
+        &client,
+        &args.id,
+        &args.mutation,
+        Effect::Changed("registered"),
+        call,
+    )
+    .await?;
     labels::tell_selectors(app, &request.labels);
     Ok(())
 }

@@ -5,7 +5,7 @@ use proto::v1::PatchPeerRequest;
 use crate::{
     app::App,
     failure::Failure,
-    mutation::{self, MutationArgs},
+    mutation::{self, Effect, MutationArgs},
 };
 
 /// Which peer, and what is said about it from now on. What is not given stays as it is.
@@ -47,7 +47,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     };
     args.mutation.apply(&mut request);
     let call = || client.patch_peer(request.clone());
-    let answer = mutation::peer(app, &client, &args.id, &args.mutation, "changed", call).await?;
+    let answer = mutation::peer(app, &client, &args.id, &args.mutation, Effect::Changed("changed"), call).await?;
     if places_shards && !args.mutation.dry_run && !answer.meta.replayed {
         app.tell(
             "shards stay with their owners until their namespace is reshaped: `mesh shards simulate` shows what would \

@@ -7,7 +7,7 @@ use super::which::{self, Meant, Which};
 use crate::{
     app::App,
     failure::Failure,
-    mutation::{self, MutationArgs},
+    mutation::{self, Effect, MutationArgs},
     wait::{self, WaitArgs},
 };
 
@@ -39,7 +39,10 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         Meant::One(id) => id,
     };
     if !args.wait.wait || args.mutation.dry_run {
-        let answer = mutation::peer(app, &client, &id, &args.mutation, "undrained", || call(id.clone())).await?;
+        let answer = mutation::peer(app, &client, &id, &args.mutation, Effect::Changed("undrained"), || {
+            call(id.clone())
+        })
+        .await?;
         if !args.mutation.dry_run {
             owns_nothing(app, &client, &answer.message).await;
         }

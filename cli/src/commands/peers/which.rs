@@ -10,7 +10,7 @@ use crate::{
     app::App,
     failure::Failure,
     listing,
-    mutation::{self, MutationArgs},
+    mutation::{self, Effect, MutationArgs},
     output::{Format, clean, json},
 };
 
@@ -74,7 +74,7 @@ where
                 if args.dry_run {
                     app.line(&format!("peer/{} would be {done} (dry run)", clean(&peer.id)))?;
                 } else {
-                    mutation::show(app, &answer, done)?;
+                    mutation::show(app, &answer, Effect::Changed(done))?;
                 }
             }
             Ok(answer) => answers.push(answer),

@@ -19,7 +19,7 @@ use crate::{
     app::App,
     failure::Failure,
     listing,
-    mutation::{self, MutationArgs},
+    mutation::{self, Effect, MutationArgs},
     output::{Format, shards, word},
     values,
     wait::WaitArgs,
@@ -54,13 +54,15 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         let call = || client.move_shard(request.clone());
         if args.mutation.dry_run {
             let done = format!("moved to {}", args.to);
-            return mutation::record(app, &args.mutation, &done, now, call).await.map(drop);
+            return mutation::record(app, &args.mutation, Effect::Changed(&done), now, call)
+                .await
+                .map(drop);
         }
         let answer = call().await?;
         let moving = answer.message.moving.is_some();
         // A peer that takes no part is not waited for.
         let done = if moving { "moving to" } else { "moved to" };
-        mutation::show(app, &answer, &format!("{done} {}", args.to))?;
+        mutation::show(app, &answer, Effect::Changed(&format!("{done} {}", args.to)))?;
         if moving {
             app.tell(&format!("follow it with `mesh shards watch {} --snapshot`", args.shard));
         }

@@ -10,7 +10,7 @@ use crate::{
     app::App,
     failure::Failure,
     listing,
-    mutation::{self, MutationArgs},
+    mutation::{self, Effect, MutationArgs},
     output::{Format, clean, count, json},
     progress, values,
 };
@@ -132,7 +132,7 @@ where
         Meant::One(id) => {
             let now = || client.get_shard(id.get());
             let call = || call(client.clone(), id.clone());
-            mutation::record(app, args, act.done, now, call).await?;
+            mutation::record(app, args, Effect::Changed(act.done), now, call).await?;
             Ok(())
         }
         Meant::All(namespace) => each(app, &client, &namespace, args, &act, call).await,

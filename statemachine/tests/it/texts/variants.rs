@@ -2,264 +2,29 @@
 
 use std::{collections::BTreeSet, fmt::Write as _};
 
-use meshkit_statemachine::{
-    ApprovalId, ClusterId, Epoch, Etag, NamespaceId, OperationId, PeerId, Position, REJECTION_CODES, Rejection,
-    Revision, TimelineId,
-    record::{
-        ApprovalState, Approvers, ClusterPhase, FencingToken, MoveStep, NamespacePhase, OperationState, Scope, ShardId,
-        ShardStatus,
-    },
-};
+use meshkit_statemachine::{REJECTION_CODES, Rejection};
 
-use crate::encodings::golden;
+use crate::{encodings::golden, rejection_samples};
 
-/// Every variant, those whose sentence depends on a value once for each sentence.
-fn every_rejection() -> Vec<Rejection> {
-    let position = Position {
-        timeline: TimelineId(7),
-        revision: Revision(3),
-    };
-    let etag = Etag(position);
-    let text = str::to_owned;
-    let (peer, operation) = (PeerId::new("p1").unwrap(), OperationId::at(position));
-    let (cluster, namespace) = (ClusterId::new("c1").unwrap(), NamespaceId::new("orders").unwrap());
-    let (approval, revision) = (ApprovalId::at(position), Revision(3));
-    let shard = ShardId {
-        namespace: namespace.clone(),
-        index: 4,
-    };
-    let token = |shard| FencingToken { mesh: Epoch(1), shard };
-    let (field, why, kind, id) = (
-        text("weight"),
-        text("0 is not within 1 to 10000"),
-        text("peer"),
-        text("p1"),
-    );
-    let mut all = vec![
-        Rejection::InvalidArgument { field, why },
-        Rejection::NotFound {
-            kind: kind.clone(),
-            id: id.clone(),
-        },
-        Rejection::AlreadyExists {
-            kind,
-            id,
-            current: etag,
-        },
-        Rejection::EtagMismatch {
-            given: text("e-1"),
-            current: Some(etag),
-        },
-        Rejection::EtagMismatch {
-            given: text("e-1"),
-            current: None,
-        },
-        Rejection::RevisionMismatch {
-            given: Revision(2),
-            current: revision,
-        },
-        Rejection::IdempotencyKeyReused { revision },
-        Rejection::IdempotencyKeyExpired {
-            age_ms: 70_000,
-            ttl_ms: 60_000,
-        },
-        Rejection::ResourceExhausted {
-            what: text("peers"),
-            measured: 5,
-            limit: 5,
-        },
-        Rejection::PeerDraining {
-            peer: peer.clone(),
-            operation: Some(operation.clone()),
-        },
-        Rejection::PeerDraining {
-            peer: peer.clone(),
-            operation: None,
-        },
-        Rejection::PeerOwnsShards {
-            peer: peer.clone(),
-            shards: 2,
-        },
-        Rejection::OperationMoved {
-            operation: operation.clone(),
-            step: 1,
-        },
-        Rejection::CheckpointStale { revision },
-        Rejection::MeshInitialized,
-        Rejection::MeshNotInitialized,
-        Rejection::LastActiveCluster {
-            cluster: cluster.clone(),
-        },
-        Rejection::ReplicationNotConfigured {
-            cluster: cluster.clone(),
-        },
-        Rejection::FeatureLevelTooLow { needed: 2, current: 1 },
-        Rejection::FeatureLevelUnknown {
-            asked: 1,
-            current: 2,
-            known: 2,
-        },
-        Rejection::HistoryInUse {
-            to: revision,
-            age_ms: 5,
-            needed_ms: 900_000,
-        },
-        Rejection::ApprovalStale {
-            approval: approval.clone(),
-            why: text("peer/p1 is gone"),
-        },
-        Rejection::ApprovalOwn {
-            approval: approval.clone(),
-        },
-        Rejection::ApprovalGiven {
-            approval: approval.clone(),
-            actor: text("bob"),
-        },
-        Rejection::ApprovalExpired {
-            approval: approval.clone(),
-            for_ms: 5,
-        },
-        Rejection::ActivePeersLow {
-            cluster: cluster.clone(),
-            left: 1,
-            needed: 2,
-        },
-        Rejection::NothingSelected {
-            selector: text("zone=a"),
-            set_aside: 0,
-        },
-        Rejection::NothingSelected {
-            selector: text("zone=a"),
-            set_aside: 2,
-        },
-        Rejection::SelectionTooLarge {
-            selected: 300,
-            limit: 200,
-        },
-        Rejection::SelectionChanged {
-            selected: 2,
-            expected: 1,
-            first: text("p2"),
-        },
-        Rejection::NoEligiblePeer {
-            peer: Some(peer.clone()),
-            namespace: namespace.clone(),
-        },
-        Rejection::NoEligiblePeer {
-            peer: None,
-            namespace: namespace.clone(),
-        },
-        Rejection::NamespaceBusy {
-            namespace: namespace.clone(),
-            phase: NamespacePhase::Creating,
-            operation: None,
-        },
-        Rejection::NamespaceInUse {
-            namespace: namespace.clone(),
-            served: 5,
-        },
-        Rejection::ShardThere {
-            shard: shard.clone(),
-            peer: peer.clone(),
-        },
-        Rejection::TargetUnfit {
-            peer: peer.clone(),
-            why: text("cordoned"),
-        },
-        Rejection::MoveOver {
-            shard: shard.clone(),
-            begun: Revision(0),
-            step: MoveStep::Preparing,
-        },
-        Rejection::NotWaitedFor {
-            shard: shard.clone(),
-            peer,
-            waits_for: text("p2"),
-        },
-        Rejection::StaleToken {
-            shard: shard.clone(),
-            token: token(3),
-            current: token(4),
-        },
-        Rejection::ShardCountFixed {
-            namespace: namespace.clone(),
-            shards: 5,
-            asked: 6,
-        },
-        Rejection::MovesTooMany {
-            namespace: namespace.clone(),
-            measured: 205,
-            limit: 100,
-        },
-    ];
-    for state in [
-        OperationState::Running,
-        OperationState::Succeeded,
-        OperationState::Cancelled,
-        OperationState::Failed,
-    ] {
-        let operation = operation.clone();
-        all.push(Rejection::OperationFinished { operation, state });
+#[test]
+fn every_rejection_has_a_sample() {
+    let codes: BTreeSet<&str> = rejection_samples::all().iter().map(Rejection::code).collect();
+    for code in REJECTION_CODES {
+        assert!(codes.contains(code), "no sample has the code {code}");
     }
-    for (from, to) in [
-        (ClusterPhase::Active, ClusterPhase::Passive),
-        (ClusterPhase::Draining, ClusterPhase::Maintenance),
-    ] {
-        let cluster = cluster.clone();
-        all.push(Rejection::ClusterTransition { cluster, from, to });
-    }
-    for state in [
-        ApprovalState::Pending,
-        ApprovalState::Approved,
-        ApprovalState::Rejected,
-        ApprovalState::Expired,
-        ApprovalState::Stale,
-    ] {
-        let approval = approval.clone();
-        all.push(Rejection::ApprovalFinished { approval, state });
-    }
-    for (needed, approvers) in [
-        (Scope::Operate, Approvers::None),
-        (Scope::Operate, Approvers::Operator),
-        (Scope::Admin, Approvers::Admin),
-        (Scope::Admin, Approvers::TwoAdmins),
-    ] {
-        all.push(Rejection::ScopeMissing { needed, approvers });
-    }
-    for phase in [
-        NamespacePhase::Active,
-        NamespacePhase::Deleting,
-        NamespacePhase::Reshaping,
-    ] {
-        let (namespace, operation) = (namespace.clone(), Some(operation.clone()));
-        all.push(Rejection::NamespaceBusy {
-            namespace,
-            phase,
-            operation,
-        });
-    }
-    for status in ShardStatus::ALL {
-        let (shard, action) = (shard.clone(), text("shards.move"));
-        all.push(Rejection::ShardTransition { shard, status, action });
-    }
-    for step in [MoveStep::Preparing, MoveStep::Stopping] {
-        let (shard, begun) = (shard.clone(), revision);
-        all.push(Rejection::MoveOver { shard, begun, step });
-    }
-    all
+}
+
+/// A variant is encoded as its index.
+#[test]
+fn released_rejections_keep_their_order() {
+    let released: Vec<&str> = include_str!("../../golden/rejection-order.txt").lines().collect();
+    assert_eq!(REJECTION_CODES[..released.len()], released[..]);
 }
 
 #[test]
 fn sentence_of_every_rejection_is_that_of_the_first_release() {
-    let all = every_rejection();
-    let codes: BTreeSet<&str> = all.iter().map(Rejection::code).collect();
-    // A rejection that came with a later level has no sentence at this one.
-    let later = ["approver_ambiguous"];
-    for code in REJECTION_CODES.iter().filter(|code| !later.contains(code)) {
-        assert!(codes.contains(code), "no sample has the code {code}");
-    }
     let mut text = String::new();
-    for rejection in all {
+    for rejection in rejection_samples::released() {
         writeln!(text, "{}: {}", rejection.code(), rejection.detail_at(2)).unwrap();
     }
     golden("texts-rejections.txt", &text);

@@ -1,0 +1,93 @@
+//! Rejections of decisions on requests for approval.
+//!
+//! This section is released: do not add, remove or reorder entries or fields.
+
+macro_rules! approvals {
+    ($($earlier:tt)*) => { rejections! { $($earlier)*
+        /// The request's effects have changed since it was staged.
+        ApprovalStale {
+            /// The request.
+            approval: ApprovalId,
+            /// The difference.
+            why: String,
+        } => {
+            code: "approval_stale",
+            detail: format!("request `{approval}` is not what would happen now: {why}"),
+            hint: "look at what has changed; whoever asked for it has to ask again, with the same command",
+            measure: (why, "what was approved"),
+        }
+
+        /// Requesters cannot approve their own request.
+        ApprovalOwn {
+            /// The request.
+            approval: ApprovalId,
+        } => {
+            code: "approval_own",
+            detail(level): match level {
+                3.. => format!("request `{approval}` is your own: another person has to approve it"),
+                ..3 => format!("request `{approval}` is your own: somebody else has to agree to it"),
+            },
+            hint: format!("`mesh approvals reject {approval}` takes it back; to have it done, ask another person"),
+            measure: ("the requester", "somebody else"),
+        }
+
+        /// One person does not count twice.
+        ApprovalGiven {
+            /// The request.
+            approval: ApprovalId,
+            /// The subject that has approved already.
+            actor: String,
+        } => {
+            code: "approval_given",
+            detail: format!("`{actor}` has agreed to request `{approval}` already; it waits for another person"),
+            hint: format!("`mesh approvals get {approval}` shows who decided what"),
+            measure: (format!("{actor} has agreed"), "another person"),
+        }
+
+        /// The request was decided.
+        ApprovalFinished {
+            /// The request.
+            approval: ApprovalId,
+            /// The decision.
+            state: ApprovalState,
+        } => {
+            code: "approval_finished",
+            detail: format!("request `{approval}` was decided: {}", state.word()),
+            hint: format!("`mesh approvals get {approval}` shows who decided what"),
+            measure: (state.word(), "pending"),
+        }
+
+        /// The request was not decided in time.
+        ApprovalExpired {
+            /// The request.
+            approval: ApprovalId,
+            /// The time since it expired, in ms of mesh time.
+            for_ms: u64,
+        } => {
+            code: "approval_expired",
+            detail: format!("request `{approval}` was not decided in time; it ran out {for_ms} ms ago"),
+            hint: "whoever asked for it has to ask again, with the same command",
+            measure: (format!("over for {for_ms} ms"), "0 ms"),
+        }
+
+        /// Deciding the request takes more than the caller may do.
+        ScopeMissing {
+            /// The required scope.
+            needed: Scope,
+            /// The required approvers.
+            approvers: Approvers,
+        } => {
+            code: "scope_missing",
+            detail: format!(
+                "this has to be decided by {}, which takes the scope {}",
+                approvers.said(),
+                needed.word()
+            ),
+            hint: format!(
+                "ask somebody who holds {}; `mesh auth can-i` shows what you may do",
+                needed.word()
+            ),
+            measure: ("", needed.word()),
+        }
+    } };
+}
