@@ -1,0 +1,55 @@
+//! Drives the executing plan. Apply chooses the moves; the controller adds the facts that only the leader knows.
+
+use super::{Observation, incidents::Incidents, latency::Latencies};
+use crate::{
+    AdvancePlan,
+    load::Exclusion,
+    record::{Guardrail, GuardrailRule, Plan},
+};
+
+/// Returns the next step of the executing plan, if it would change anything.
+pub(super) fn advance(seen: &Observation<'_>, incidents: &Incidents, latencies: &Latencies) -> Option<AdvancePlan> {
+    let plan = seen.mesh.executing_plan()?;
+    let body = seen.mesh.plan_body(&plan.id)?;
+    let peers = body.peers();
+    let remaining = body.moves.get(plan.execution.cursor as usize..).unwrap_or_default();
+    let incident = remaining
+        .iter()
+        .find_map(|planned| incidents.throttle(seen.recent.namespace_pool(&planned.shard.namespace)?));
+    let throttle = incident.or_else(|| peers.iter().find_map(|peer| latencies.rise(peer)));
+    let unfit = peers.into_iter().filter(|id| {
+        seen.recent
+            .peer(id)
+            .and_then(|peer| peer.exclusion)
+            .is_some_and(is_unfit)
+    });
+    let advance = AdvancePlan {
+        id: plan.id.clone(),
+        throttle,
+        unfit: unfit.cloned().collect(),
+    };
+    advance.would_change(seen.mesh, seen.now).then_some(advance)
+}
+
+/// Returns true if the leader has to report the exclusion, so that moves to the peer are skipped.
+fn is_unfit(exclusion: Exclusion) -> bool {
+    match exclusion {
+        Exclusion::Draining
+        | Exclusion::HandingOver
+        | Exclusion::Leaving
+        | Exclusion::NeverHeard
+        | Exclusion::Busy
+        | Exclusion::Unfit
+        | Exclusion::Implausible { .. } => true,
+        // Apply sees these in the peer's record. An unheard peer is heard or suspected soon.
+        Exclusion::Dead | Exclusion::Cordoned | Exclusion::Suspect | Exclusion::Unheard => false,
+    }
+}
+
+/// Returns the rule that halts an executing plan, if any.
+pub(super) fn halt(plan: &Plan) -> Option<Guardrail> {
+    match plan.paused {
+        true => Some(Guardrail::new(GuardrailRule::Paused, 0, 0)),
+        false => plan.throttled.clone(),
+    }
+}

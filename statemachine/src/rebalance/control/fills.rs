@@ -1,0 +1,93 @@
+//! Makes the plans that fill newcomers, in steps along their ramp.
+
+use std::collections::BTreeSet;
+
+use super::{Observation, history, newcomers::Newcomers};
+use crate::{
+    PeerId,
+    rebalance::planner::{self, Goal},
+    record::{Guardrail, GuardrailRule, PlanBody, PlanPurpose},
+};
+
+/// The number of plans that fill a newcomer during its ramp.
+const RAMP_STEPS: u64 = 6;
+/// The wait after an attempt that moved nothing.
+const RETRY_MS: u64 = 5_000;
+
+/// The schedule of fills.
+#[derive(Debug, Default, Clone)]
+pub(super) struct Fills {
+    /// The newcomers of the last attempt. Any other newcomer is planned for at once.
+    attempted: BTreeSet<PeerId>,
+    attempted_ms: u64,
+    /// The rules that kept newcomers below their share in the last attempt.
+    pub obstacles: Vec<Guardrail>,
+}
+
+impl Fills {
+    /// Returns the next fill for the `ready` newcomers, if it is time for one. Removes those that are as full as they can be.
+    pub fn next(
+        &mut self,
+        seen: &Observation<'_>,
+        newcomers: &mut Newcomers,
+        ready: BTreeSet<PeerId>,
+    ) -> Option<PlanBody> {
+        let ramp_ms = seen.mesh.settings().rebalance_ramp_ms;
+        let ramp_ends_ms = ready
+            .iter()
+            .filter_map(|peer| Some(newcomers.ramp_since_ms(peer)? + ramp_ms));
+        let next_ms = ramp_ends_ms.map(|end_ms| self.next_attempt_ms(seen, end_ms)).min()?;
+        if seen.now_ms() < next_ms && ready.is_subset(&self.attempted) {
+            return None;
+        }
+        let request = seen.request(Goal::Newcomers(ready.clone()), history::avoided(seen, 0));
+        let body = planner::plan(seen.mesh, seen.smoothed, &request);
+        if body.moves.is_empty() {
+            for peer in &ready {
+                let is_ramped = newcomers
+                    .ramp_since_ms(peer)
+                    .is_some_and(|since_ms| seen.elapsed_ms(since_ms) >= ramp_ms);
+                let mut obstacles = body
+                    .not_moved
+                    .iter()
+                    .filter(|obstacle| obstacle.peer.as_ref() == Some(peer));
+                if is_ramped && obstacles.all(|obstacle| is_lasting(obstacle.rule)) {
+                    newcomers.remove(peer);
+                }
+            }
+        }
+        let obstacles = if body.moves.is_empty() {
+            body.not_moved.clone()
+        } else {
+            Vec::new()
+        };
+        *self = Self {
+            attempted: ready,
+            attempted_ms: seen.now_ms(),
+            obstacles,
+        };
+        Some(body).filter(|body| !body.moves.is_empty())
+    }
+
+    /// Returns the time of the next attempt for a newcomer whose ramp ends at `ramp_end_ms`.
+    fn next_attempt_ms(&self, seen: &Observation<'_>, ramp_end_ms: u64) -> u64 {
+        if self.attempted_ms < ramp_end_ms {
+            return ramp_end_ms.min(self.attempted_ms + seen.mesh.settings().rebalance_ramp_ms / RAMP_STEPS);
+        }
+        // A fill that was cut short by the size of a plan continues at once.
+        let mut since_attempt = seen
+            .mesh
+            .plans_before(None)
+            .take_while(|plan| plan.created_ms >= self.attempted_ms);
+        match since_attempt.any(|plan| plan.purpose == PlanPurpose::Newcomers && plan.progress().done > 0) {
+            true => self.attempted_ms + 1,
+            false => self.attempted_ms + RETRY_MS,
+        }
+    }
+}
+
+/// Returns true if a rule follows from the sizes and places of the shards, so that waiting does not help.
+fn is_lasting(rule: GuardrailRule) -> bool {
+    use GuardrailRule::{CountMax, Gain, HotShard, NoRoom, Region, Zone};
+    matches!(rule, CountMax | Gain | HotShard | NoRoom | Region | Zone)
+}

@@ -1,0 +1,100 @@
+//! Waits that follow from earlier plans. They are read from the replicated plans, so they survive a change of leader.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Observation;
+use crate::{
+    MeshState, PeerId,
+    record::{Guardrail, GuardrailRule, MoveFailure, Plan, PlanPurpose, PlanState},
+};
+
+/// The shortest rest after a plan that failed or that an operator stopped, even if `rebalance.rest` is shorter.
+pub(super) const REST_AFTER_STOP_MS: u64 = 60_000;
+/// The backoff after the first plan with a failed move to a peer. It doubles with each further plan.
+const BACKOFF_MS: u64 = 10_000;
+const BACKOFF_DOUBLINGS_MAX: u32 = 5;
+/// Failed moves are forgotten after this time.
+const FAILURES_KEPT_MS: u64 = 3_600_000;
+
+/// Returns the rest that follows an ended plan, while it lasts.
+pub(super) fn rest_after(seen: &Observation<'_>, plan: &Plan) -> Option<Guardrail> {
+    let rest_ms = seen.mesh.settings().rebalance_rest_ms;
+    let rest_ms = match plan.state {
+        PlanState::Completed => rest_ms,
+        PlanState::Failed | PlanState::Cancelled | PlanState::Rejected => rest_ms.max(REST_AFTER_STOP_MS),
+        PlanState::Pending | PlanState::Executing | PlanState::Stale => return None,
+    };
+    seen.wait(GuardrailRule::Rest, plan.finished?.mesh_time_ms, rest_ms)
+}
+
+/// Returns the rest before the next plan for load. Fills, and operators' plans that never started, cause none.
+pub(super) fn rest(seen: &Observation<'_>) -> Option<Guardrail> {
+    let counts =
+        |plan: &&Plan| plan.purpose != PlanPurpose::Newcomers && (plan.by_controller || plan.started.is_some());
+    let rests = seen
+        .mesh
+        .plans()
+        .filter(counts)
+        .filter_map(|plan| rest_after(seen, plan));
+    rests.max_by_key(|rest| rest.retry_wall_ms)
+}
+
+/// Returns the targets of failed moves, each with the mesh time at which it may receive shards again.
+///
+/// The backoff begins `delay_ms` after the plan's end. A peer that has been down since starts afresh.
+pub(super) fn avoided(seen: &Observation<'_>, delay_ms: u64) -> BTreeMap<PeerId, u64> {
+    let mut strikes: BTreeMap<&PeerId, (u32, u64)> = BTreeMap::new();
+    for plan in seen.mesh.plans().filter(|plan| !plan.execution.failed.is_empty()) {
+        let ended_ms = plan.finished.unwrap_or(seen.now).mesh_time_ms;
+        if seen.elapsed_ms(ended_ms + delay_ms) >= FAILURES_KEPT_MS {
+            continue;
+        }
+        for target in failed_targets(seen.mesh, plan) {
+            if seen
+                .mesh
+                .peer(target)
+                .is_some_and(|peer| peer.health_since_ms <= ended_ms)
+            {
+                let (count, until_ms) = strikes.entry(target).or_default();
+                *until_ms = ended_ms + delay_ms + (BACKOFF_MS << BACKOFF_DOUBLINGS_MAX.min(*count));
+                *count += 1;
+            }
+        }
+    }
+    let current = strikes
+        .into_iter()
+        .filter(|(_, (_, until_ms))| *until_ms > seen.now_ms());
+    current.map(|(peer, (_, until_ms))| (peer.clone(), until_ms)).collect()
+}
+
+fn failed_targets<'a>(mesh: &'a MeshState, plan: &Plan) -> BTreeSet<&'a PeerId> {
+    let failed = plan
+        .execution
+        .failed
+        .iter()
+        .filter(|(_, failure)| **failure != MoveFailure::Cancelled);
+    failed
+        .filter_map(|(index, _)| Some(&mesh.plan_body(&plan.id)?.moves.get(*index as usize)?.to))
+        .collect()
+}
+
+/// Returns the controller's pending plan of a purpose. There is at most one.
+pub(super) fn proposal(mesh: &MeshState, purpose: PlanPurpose) -> Option<&Plan> {
+    mesh.pending_plans()
+        .find(|plan| plan.by_controller && plan.purpose == purpose)
+}
+
+/// Returns true if a source or target of a plan's moves passes a test.
+pub(super) fn touches(mesh: &MeshState, plan: &Plan, test: impl Fn(&PeerId) -> bool) -> bool {
+    mesh.plan_body(&plan.id).is_some_and(|body| {
+        body.moves
+            .iter()
+            .any(|planned| test(&planned.from) || test(&planned.to))
+    })
+}
+
+/// Returns the guardrail of a pending plan.
+pub(super) fn awaiting_approval(plan: &Plan) -> Guardrail {
+    let needed = (plan.approvers.count() as u64 + u64::from(plan.by_controller)).max(1);
+    Guardrail::new(GuardrailRule::Approval, plan.approvals.len() as u64, needed)
+}

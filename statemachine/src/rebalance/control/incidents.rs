@@ -1,0 +1,154 @@
+//! Finds the pools in which no plan may begin a move: peers are silent, shards are unserved, or a drain goes first.
+
+use std::collections::BTreeMap;
+
+use super::Observation;
+use crate::{
+    NamespaceId,
+    load::eligible_owners,
+    plan::shards::{Standing, standing},
+    presence::{Census, Condition},
+    record::{Guardrail, GuardrailRule, Health, Peer, ShardId, ShardStatus},
+};
+
+/// The current incidents, and the ends of earlier ones.
+#[derive(Debug, Default, Clone)]
+pub(super) struct Incidents {
+    /// The most severe throttle of each pool.
+    throttles: BTreeMap<usize, Guardrail>,
+    /// Mesh time of the last incident. It is kept by namespace, because pools have no lasting name.
+    last_ms: BTreeMap<NamespaceId, u64>,
+    /// `last_ms` by pool.
+    pool_last_ms: BTreeMap<usize, u64>,
+}
+
+/// Returns true if `rebalance.incident_rest` follows a throttle. A drain or a hand-over is no incident.
+pub(super) fn is_incident(rule: GuardrailRule) -> bool {
+    matches!(
+        rule,
+        GuardrailRule::MassSilence | GuardrailRule::Suspect | GuardrailRule::Unowned
+    )
+}
+
+impl Incidents {
+    /// Continues the rest that the previous leader stored. The record does not name the pool, so all pools rest.
+    pub fn resume(seen: &Observation<'_>, guardrails: &[Guardrail]) -> Self {
+        let ends = guardrails.iter().filter_map(|guardrail| match guardrail.rule {
+            GuardrailRule::IncidentRest => {
+                let left_ms = guardrail.retry_wall_ms?.saturating_sub(seen.now.wall_ms);
+                Some(seen.now_ms().saturating_sub(guardrail.limit.saturating_sub(left_ms)))
+            }
+            rule => is_incident(rule).then_some(seen.now_ms()),
+        });
+        let end_ms = ends.max();
+        let last_ms = seen
+            .mesh
+            .namespaces_after(None)
+            .filter_map(|namespace| Some((namespace.id.clone(), end_ms?)));
+        Self {
+            last_ms: last_ms.collect(),
+            ..Self::default()
+        }
+    }
+
+    pub fn observe(&mut self, seen: &Observation<'_>) {
+        let mesh = seen.mesh;
+        let peers = || mesh.peers_after(None);
+        let leaving = peers()
+            .filter(|peer| is_leaving(seen, peer))
+            .flat_map(|peer| mesh.owned_by(&peer.id));
+        let dead = peers()
+            .filter(|peer| peer.health == Health::Dead)
+            .flat_map(|peer| mesh.owned_by(&peer.id));
+        self.throttles = homeless(seen, GuardrailRule::RepairFirst, leaving);
+        self.throttles
+            .extend(homeless(seen, GuardrailRule::Unowned, dead.chain(mesh.unowned())));
+        self.throttles.extend(silence(seen));
+
+        self.last_ms.retain(|id, _| mesh.namespace(id).is_some());
+        self.pool_last_ms.clear();
+        for namespace in mesh.namespaces_after(None) {
+            let Some(pool) = seen.smoothed.namespace_pool(&namespace.id) else {
+                continue;
+            };
+            if self.throttle(pool).is_some_and(|throttle| is_incident(throttle.rule)) {
+                self.last_ms.insert(namespace.id.clone(), seen.now_ms());
+            }
+            if let Some(last_ms) = self.last_ms.get(&namespace.id) {
+                let latest_ms = self.pool_last_ms.entry(pool).or_default();
+                *latest_ms = (*latest_ms).max(*last_ms);
+            }
+        }
+    }
+
+    /// Returns the rule that keeps every plan from beginning moves in a pool.
+    pub fn throttle(&self, pool: usize) -> Option<Guardrail> {
+        self.throttles.get(&pool).cloned()
+    }
+
+    /// Returns the rest after a pool's last incident, while it lasts.
+    pub fn rest(&self, seen: &Observation<'_>, pool: usize) -> Option<Guardrail> {
+        let rest_ms = seen.mesh.settings().rebalance_incident_rest_ms;
+        seen.wait(GuardrailRule::IncidentRest, *self.pool_last_ms.get(&pool)?, rest_ms)
+    }
+}
+
+/// Returns true if a peer is dead, draining, drained or stopping.
+pub(super) fn is_leaving(seen: &Observation<'_>, peer: &Peer) -> bool {
+    let condition = seen.reports.get(&peer.id).map(|heard| heard.report.condition);
+    standing(peer) == Standing::Loses || matches!(condition, Some(Condition::HandingOver | Condition::Leaving))
+}
+
+/// Counts shards that need a new owner, by pool. Shards that cannot move are left out: they would block plans forever.
+fn homeless<'a>(
+    seen: &Observation<'_>,
+    rule: GuardrailRule,
+    shards: impl Iterator<Item = &'a ShardId>,
+) -> BTreeMap<usize, Guardrail> {
+    let mut counts: BTreeMap<&NamespaceId, u64> = BTreeMap::new();
+    for shard in shards.filter_map(|id| seen.mesh.shard(id)) {
+        if matches!(shard.status, ShardStatus::Active | ShardStatus::Moving) {
+            *counts.entry(&shard.id.namespace).or_default() += 1;
+        }
+    }
+    let mut pools = BTreeMap::new();
+    for (id, count) in counts {
+        let (Some(namespace), Some(pool)) = (seen.mesh.namespace(id), seen.recent.namespace_pool(id)) else {
+            continue;
+        };
+        let takes = |index: usize| seen.recent.peers().get(index).is_some_and(|peer| peer.takes());
+        if pools.contains_key(&pool) || eligible_owners(seen.mesh, &namespace.spec).into_iter().any(takes) {
+            pools.entry(pool).or_insert(Guardrail::new(rule, 0, 0)).measured += count;
+        }
+    }
+    pools
+}
+
+/// Finds the pools with a suspect peer that owns shards. Mass silence points to the network, so it throttles all pools.
+fn silence(seen: &Observation<'_>) -> BTreeMap<usize, Guardrail> {
+    let mesh = seen.mesh;
+    let mut pools = BTreeMap::new();
+    for peer in mesh
+        .peers_after(None)
+        .filter(|peer| peer.health == Health::Suspect && mesh.shards_owned(&peer.id) > 0)
+    {
+        if let Some(pool) = seen.pool_of(&peer.id) {
+            let first = || Guardrail::new(GuardrailRule::Suspect, 0, 0).for_peer(&peer.id);
+            pools.entry(pool).or_insert_with(first).measured += 1;
+        }
+    }
+    if !pools.is_empty()
+        && let Some(mass) = Census::of(mesh).mass_silence
+    {
+        let percent = (mass.silent * 100).div_ceil(mass.of.max(1));
+        let guardrail = Guardrail::new(
+            GuardrailRule::MassSilence,
+            percent,
+            mesh.settings().presence_silent_percent_max,
+        );
+        return (0..seen.smoothed.pools().len())
+            .map(|pool| (pool, guardrail.clone()))
+            .collect();
+    }
+    pools
+}

@@ -1,0 +1,251 @@
+//! Keeps the list of newcomers: peers that joined or returned, until they have their share.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Observation, history, incidents::is_leaving};
+use crate::{
+    PeerId,
+    load::PeerLoad,
+    record::{Findings, Guardrail, Health, Newcomer, Peer, PeerStatus, PlanPurpose, PlanState, RebalanceMode},
+};
+
+/// A peer that cannot be filled for this long after its ramp is left to the plans for load.
+const FILL_WITHIN_MS: u64 = 3_600_000;
+
+/// A peer's ability to own shards at the previous observation.
+#[derive(Debug, Default, Clone, Copy)]
+struct Attendance {
+    is_present: bool,
+    /// The shards that it owned when it was last present.
+    shards: u64,
+    /// Changes if the peer stops and starts again between two observations.
+    restarted_ms: Option<u64>,
+    /// True until this leader first judges a peer that was registered before its term.
+    is_inherited: bool,
+}
+
+/// The mesh times of a newcomer's arrival.
+#[derive(Debug, Clone, Copy)]
+struct Arrival {
+    /// Plans that ended before this time are not about this arrival.
+    at_ms: u64,
+    ramp_since_ms: u64,
+}
+
+/// The newcomers, and the memory that detects them.
+#[derive(Debug, Default, Clone)]
+pub(super) struct Newcomers {
+    attendance: BTreeMap<PeerId, Attendance>,
+    arrivals: BTreeMap<PeerId, Arrival>,
+}
+
+impl Newcomers {
+    /// Continues from the newcomers that the previous leader stored.
+    pub fn resume(seen: &Observation<'_>, stored: &[Newcomer]) -> Self {
+        let inherited = Attendance {
+            is_inherited: true,
+            ..Attendance::default()
+        };
+        let arrival = |newcomer: &Newcomer| Arrival {
+            at_ms: newcomer.since_ms,
+            ramp_since_ms: newcomer.since_ms,
+        };
+        Self {
+            attendance: seen
+                .mesh
+                .peers_after(None)
+                .map(|peer| (peer.id.clone(), inherited))
+                .collect(),
+            arrivals: stored
+                .iter()
+                .map(|newcomer| (newcomer.peer.clone(), arrival(newcomer)))
+                .collect(),
+        }
+    }
+
+    /// Adds the peers that arrived, and removes those that need no further fill.
+    pub fn observe(&mut self, seen: &Observation<'_>, unsettled: &BTreeMap<usize, Guardrail>) {
+        self.attendance.retain(|id, _| seen.mesh.peer(id).is_some());
+        self.arrivals.retain(|id, _| seen.mesh.peer(id).is_some());
+        let mut counts = BTreeMap::new();
+        for (peer, load) in seen.mesh.peers_after(None).zip(seen.smoothed.peers()) {
+            let attendance = self.attendance.entry(peer.id.clone()).or_default();
+            let is_present =
+                peer.status == PeerStatus::Active && peer.health != Health::Unknown && !is_leaving(seen, peer);
+            let Some(pool) = load.pool.filter(|_| is_present) else {
+                (attendance.is_present, attendance.is_inherited) = (false, false);
+                self.arrivals.remove(&peer.id);
+                continue;
+            };
+            let Some(heard) = seen.reports.get(&peer.id).filter(|_| !unsettled.contains_key(&pool)) else {
+                continue;
+            };
+            if self
+                .arrivals
+                .get(&peer.id)
+                .is_some_and(|arrival| is_finished(seen, load, *arrival))
+            {
+                self.arrivals.remove(&peer.id);
+            }
+            let restarted_ms = heard.returned.then_some(heard.ready_since_ms);
+            let has_arrived = !attendance.is_present || attendance.restarted_ms != restarted_ms;
+            if has_arrived
+                && counts
+                    .entry(pool)
+                    .or_insert_with(|| PoolCounts::of(seen, pool))
+                    .needs_fill(seen, peer, load, *attendance)
+            {
+                if self.arrivals.len() >= Findings::NEWCOMERS_MAX {
+                    // It is judged again when the list has room.
+                    continue;
+                }
+                let at_ms = if attendance.is_inherited {
+                    peer.health_since_ms
+                } else {
+                    seen.now_ms()
+                };
+                self.arrivals.entry(peer.id.clone()).or_insert(Arrival {
+                    at_ms,
+                    ramp_since_ms: ramp_start_ms(seen),
+                });
+            }
+            *attendance = Attendance {
+                is_present,
+                shards: load.shards,
+                restarted_ms,
+                is_inherited: false,
+            };
+        }
+        self.follow_plans(seen);
+        if mode(seen) == RebalanceMode::Off {
+            self.arrivals.clear();
+        }
+    }
+
+    /// Removes the newcomers whose last fill is complete, or whose fill an operator stopped or undid.
+    fn follow_plans(&mut self, seen: &Observation<'_>) {
+        let Some(earliest_ms) = self.arrivals.values().map(|arrival| arrival.at_ms).min() else {
+            return;
+        };
+        let ramp_ms = seen.mesh.settings().rebalance_ramp_ms;
+        for plan in seen.mesh.plans().filter(|plan| plan.created_ms >= earliest_ms) {
+            let Some(body) = seen.mesh.plan_body(&plan.id) else {
+                continue;
+            };
+            let targets = body.moves.iter().map(|planned| &planned.to);
+            let (peers, ramp_ms): (BTreeSet<&PeerId>, u64) = match (plan.purpose, plan.state) {
+                (PlanPurpose::Rollback, _) if plan.started.is_some() => {
+                    (body.moves.iter().map(|planned| &planned.from).collect(), 0)
+                }
+                (PlanPurpose::Newcomers, PlanState::Cancelled | PlanState::Rejected) => (targets.collect(), 0),
+                // Going by reports instead would fill a peer without end if its figures do not follow its shards.
+                (PlanPurpose::Newcomers, PlanState::Completed)
+                    if plan.progress().done == plan.total && body.not_moved.is_empty() =>
+                {
+                    (targets.collect(), ramp_ms)
+                }
+                _ => continue,
+            };
+            self.arrivals.retain(|id, arrival| {
+                let is_in_ramp = ramp_ms > 0 && plan.created_ms < arrival.ramp_since_ms + ramp_ms;
+                !peers.contains(id) || plan.created_ms < arrival.at_ms || is_in_ramp
+            });
+        }
+    }
+
+    pub fn peers(&self) -> impl Iterator<Item = &PeerId> {
+        self.arrivals.keys()
+    }
+
+    /// Returns the mesh time at which a newcomer's ramp began; none for any other peer.
+    pub fn ramp_since_ms(&self, peer: &PeerId) -> Option<u64> {
+        self.arrivals.get(peer).map(|arrival| arrival.ramp_since_ms)
+    }
+
+    pub fn contains(&self, peer: &PeerId) -> bool {
+        self.arrivals.contains_key(peer)
+    }
+
+    pub fn remove(&mut self, peer: &PeerId) {
+        self.arrivals.remove(peer);
+    }
+
+    /// Returns the list in its replicated form.
+    pub fn records(&self) -> Vec<Newcomer> {
+        self.arrivals
+            .iter()
+            .map(|(peer, arrival)| Newcomer {
+                peer: peer.clone(),
+                since_ms: arrival.ramp_since_ms,
+            })
+            .collect()
+    }
+}
+
+/// Returns the setting `rebalance.newcomers`.
+pub(super) fn mode(seen: &Observation<'_>) -> RebalanceMode {
+    RebalanceMode::of(seen.mesh.settings().rebalance_newcomers)
+}
+
+/// Returns a peer's load in percent of the share that it has after its ramp.
+pub(super) fn percent_filled(peer: &PeerLoad) -> u32 {
+    PeerLoad {
+        share: peer.full_share,
+        ..peer.clone()
+    }
+    .percent()
+}
+
+/// Returns the start of a new ramp. A proposed fill skips the ramp, so that an operator approves one plan and not six.
+fn ramp_start_ms(seen: &Observation<'_>) -> u64 {
+    match mode(seen) {
+        RebalanceMode::Propose => seen.now_ms().saturating_sub(seen.mesh.settings().rebalance_ramp_ms),
+        RebalanceMode::Auto | RebalanceMode::Off => seen.now_ms(),
+    }
+}
+
+/// Returns true if a newcomer has its share, or if further fills would be in vain.
+fn is_finished(seen: &Observation<'_>, peer: &PeerLoad, arrival: Arrival) -> bool {
+    let is_overdue = seen.elapsed_ms(arrival.ramp_since_ms) >= seen.mesh.settings().rebalance_ramp_ms + FILL_WITHIN_MS;
+    peer.load >= peer.full_share || (is_overdue && history::proposal(seen.mesh, PlanPurpose::Newcomers).is_none())
+}
+
+/// The shard counts of a pool's sharing peers.
+#[derive(Default)]
+struct PoolCounts {
+    shards: u64,
+    weight: u64,
+    /// The most shards on one peer.
+    most: u64,
+}
+
+impl PoolCounts {
+    fn of(seen: &Observation<'_>, pool: usize) -> Self {
+        let mut counts = Self::default();
+        for (peer, load) in seen.mesh.peers_after(None).zip(seen.smoothed.peers()) {
+            if load.pool == Some(pool) && load.has_share() {
+                counts.shards += load.shards;
+                counts.weight += u64::from(peer.spec.weight);
+                counts.most = counts.most.max(load.shards);
+            }
+        }
+        counts
+    }
+
+    /// Returns true if a peer that has just arrived lacks shards.
+    ///
+    /// Low load is not enough. A peer that was placed evenly and carries little is a case for `rebalance.mode`.
+    fn needs_fill(&self, seen: &Observation<'_>, peer: &Peer, load: &PeerLoad, before: Attendance) -> bool {
+        let lacks_shards = match before.is_inherited {
+            // The previous leader may have failed before it stored the arrival.
+            true => load.shards == 0,
+            false => {
+                load.shards < before.shards
+                    || load.shards * self.weight * 4 < self.shards * u64::from(peer.spec.weight) * 3
+            }
+        };
+        let is_below_band =
+            load.load < load.full_share - load.full_share / 100 * seen.mesh.settings().rebalance_band_percent;
+        lacks_shards && is_below_band && self.most > load.shards + 1
+    }
+}

@@ -1,0 +1,98 @@
+//! Makes the plans for load, once peers are due and no rule makes them wait.
+
+use std::collections::BTreeSet;
+
+use super::{Observation, damping::Damping, history};
+use crate::{
+    PeerId,
+    rebalance::planner::{self, Goal},
+    record::{Guardrail, GuardrailRule, PlanBody, PlanPurpose, RebalanceMode},
+};
+
+/// The shortest time between two runs of the planner.
+const RETRY_MS: u64 = 10_000;
+
+/// The progress toward the next plan for load.
+#[derive(Debug, Default, Clone)]
+pub(super) struct Relief {
+    /// Mesh time at which the state `draining` began.
+    pub draining_since_ms: Option<u64>,
+    /// The rules that left the last attempt without moves.
+    pub obstacles: Vec<Guardrail>,
+    next_attempt_ms: u64,
+}
+
+impl Relief {
+    /// Returns a plan for the `ready` peers, if their running moves have ended and a move would help.
+    pub fn next(&mut self, seen: &Observation<'_>, damping: &Damping, ready: BTreeSet<PeerId>) -> Option<PlanBody> {
+        if ready.is_empty() {
+            self.draining_since_ms = None;
+            self.obstacles.clear();
+            return None;
+        }
+        if let Some(settling) = self.settling(seen, &ready) {
+            self.draining_since_ms.get_or_insert(seen.now_ms());
+            self.obstacles = vec![settling];
+            return None;
+        }
+        // The average lags. If the latest reports contradict it, the imbalance may be over already.
+        let is_confirmed = damping
+            .due()
+            .any(|(peer, timers)| timers.is_confirmed && ready.contains(peer));
+        if seen.now_ms() < self.next_attempt_ms || !is_confirmed {
+            return None;
+        }
+        // A backoff that ended during the rest would let the next plan fail on the same target.
+        let avoided = history::avoided(
+            seen,
+            seen.mesh.settings().rebalance_rest_ms.max(history::REST_AFTER_STOP_MS),
+        );
+        let body = planner::plan(seen.mesh, seen.smoothed, &seen.request(Goal::Due(ready), avoided));
+        self.next_attempt_ms = seen.now_ms() + RETRY_MS;
+        if body.moves.is_empty() {
+            (self.draining_since_ms, self.obstacles) = (None, body.not_moved);
+            return None;
+        }
+        self.draining_since_ms.get_or_insert(seen.now_ms());
+        self.obstacles.clear();
+        Some(body)
+    }
+
+    /// Returns the guardrail of a due peer with running moves. The wait ends after the two steps that a move may take.
+    fn settling(&self, seen: &Observation<'_>, due: &BTreeSet<PeerId>) -> Option<Guardrail> {
+        let waited_ms = self.draining_since_ms.map_or(0, |since_ms| seen.elapsed_ms(since_ms));
+        let mut peers = seen.mesh.moving().filter_map(|shard| {
+            let step_ms = seen.mesh.namespace(&shard.id.namespace)?.spec.policy.step_ms;
+            let mut ends = shard.owner.iter().chain([&shard.moving.as_ref()?.to]);
+            ends.find(|peer| waited_ms < 2 * step_ms && due.contains(*peer))
+        });
+        let first = peers.next()?;
+        let moves = 1 + peers.filter(|peer| *peer == first).count();
+        Some(Guardrail::new(GuardrailRule::MovesSettling, moves as u64, 0).for_peer(first))
+    }
+}
+
+/// Returns the setting `rebalance.mode`.
+pub(super) fn mode(seen: &Observation<'_>) -> RebalanceMode {
+    RebalanceMode::of(seen.mesh.settings().rebalance_mode)
+}
+
+/// Returns the rules that keep the controller from making a plan for load in any pool.
+pub(super) fn mesh_guardrails(seen: &Observation<'_>, damping: &Damping) -> Vec<Guardrail> {
+    if mode(seen) == RebalanceMode::Off {
+        return vec![Guardrail::new(GuardrailRule::ModeOff, 0, 0)];
+    }
+    // A second proposal for the same peers would only confuse. In mode `auto`, a forgotten plan must not delay relief.
+    let mut others = seen
+        .mesh
+        .pending_plans()
+        .filter(|_| mode(seen) == RebalanceMode::Propose);
+    let pending = history::proposal(seen.mesh, PlanPurpose::Load)
+        .or_else(|| others.find(|plan| history::touches(seen.mesh, plan, |peer| damping.is_due(peer))));
+    let unknown = seen.unknown_scorers().len() as u64;
+    let unknown = (unknown > 0).then(|| Guardrail::new(GuardrailRule::UnknownScorer, unknown, 0));
+    [unknown, pending.map(history::awaiting_approval), history::rest(seen)]
+        .into_iter()
+        .flatten()
+        .collect()
+}
