@@ -40,7 +40,7 @@ pub enum Command {
     /// Sets of keys that are split into shards: create, reshape, delete
     #[command(subcommand, visible_alias = "namespace")]
     Namespaces(namespaces::Verb),
-    /// Who owns which part of a namespace's keys: locate, move, pause, diff, simulate
+    /// The parts of a namespace's keys, and their owners: locate, move, pause, diff, simulate, rebalance
     #[command(subcommand, visible_alias = "shard")]
     Shards(shards::Verb),
     /// Long-running work: follow and cancel

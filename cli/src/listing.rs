@@ -8,14 +8,18 @@ use prost::{Message, Name};
 use proto::v1::{
     Approval, AuditCheckpoint, AuditRecord, Cluster, ConfigVersion, ListApprovalsResponse,
     ListAuditCheckpointsResponse, ListAuditRecordsResponse, ListClustersResponse, ListConfigVersionsResponse,
-    ListNamespacesResponse, ListOperationsResponse, ListPeersResponse, ListPresenceResponse, ListShardHistoryResponse,
-    ListShardsResponse, Namespace, Operation, Peer, Presence, Shard, list_shard_history_response,
+    ListNamespacesResponse, ListOperationsResponse, ListPeersResponse, ListPresenceResponse,
+    ListRebalancePlansResponse, ListShardHistoryResponse, ListShardsResponse, Namespace, Operation, Peer, Presence,
+    RebalancePlan, Shard, list_shard_history_response,
 };
 
 use crate::{
     app::App,
     failure::Failure,
-    output::{Format, Show, clean, json, table},
+    output::{
+        Format, Look, Show, clean, json,
+        table::{self, Text},
+    },
 };
 
 /// The largest page that the server gives.
@@ -80,6 +84,7 @@ listing!(
     ListNamespacesResponse: Namespace,
     ListShardsResponse: Shard,
     ListShardHistoryResponse: list_shard_history_response::Entry,
+    ListRebalancePlansResponse: RebalancePlan,
     ListPresenceResponse: Presence
 );
 
@@ -128,6 +133,23 @@ where
     L: Listing,
     F: Future<Output = api_client::Result<Answer<L>>>,
 {
+    list_with(app, page, &[], fetch).await
+}
+
+/// A table column that is not part of the listed record: its name, and a function that returns its cells.
+pub type ExtraColumn<'a, T> = (&'static str, &'a dyn Fn(&T) -> Text);
+
+/// Lists as [`list`] does, with `extra` columns at the end of the table.
+pub async fn list_with<L, F>(
+    app: &mut App<'_>,
+    page: &Page,
+    extra: &[ExtraColumn<'_, L::Item>],
+    fetch: impl Fn(u32, String) -> F,
+) -> Result<(), Failure>
+where
+    L: Listing,
+    F: Future<Output = api_client::Result<Answer<L>>>,
+{
     let format = app.format();
     if matches!(format, Format::Json | Format::Yaml) {
         let response = fetch(page.limit.unwrap_or(PAGE_MAX), page.cursor.clone())
@@ -157,7 +179,7 @@ where
         let items = response.items();
         // A page may be empty and still not be the last: the server looks at a bounded number of records for each.
         if response.next_cursor().is_empty() || !items.is_empty() {
-            write_page(app, items, &mut columns)?;
+            write_page(app, items, extra, &mut columns)?;
         }
         left = left.saturating_sub(u32::try_from(items.len()).unwrap_or(u32::MAX));
         let Some(next) = followed.next(&response)? else {
@@ -183,11 +205,16 @@ struct Columns {
 
 /// Writes items that are not a response of their own.
 pub fn write<T: Show>(app: &mut App<'_>, items: &[T]) -> Result<(), Failure> {
-    write_page(app, items, &mut Columns::default())
+    write_page(app, items, &[], &mut Columns::default())
 }
 
 /// Writes the next items of a list. The header of the first page stands for all, and columns only ever get wider.
-fn write_page<T: Show>(app: &mut App<'_>, items: &[T], columns: &mut Columns) -> Result<(), Failure> {
+fn write_page<T: Show>(
+    app: &mut App<'_>,
+    items: &[T],
+    extra: &[ExtraColumn<'_, T>],
+    columns: &mut Columns,
+) -> Result<(), Failure> {
     let look = app.look();
     let first = !std::mem::replace(&mut columns.begun, true);
     match app.format() {
@@ -208,8 +235,14 @@ fn write_page<T: Show>(app: &mut App<'_>, items: &[T], columns: &mut Columns) ->
                 }
                 return Ok(());
             }
-            let rows = items.iter().map(|item| item.row(look));
-            let text = table::page(&T::header(look.wide), rows, &mut columns.widths, look.colour);
+            let mut header = T::header(look.wide);
+            header.extend(extra.iter().map(|(name, _)| name));
+            let rows = items.iter().map(|item| {
+                let mut row = item.row(look);
+                row.extend(extra.iter().map(|(_, cell)| cell(item)));
+                row
+            });
+            let text = table::page(&header, rows, &mut columns.widths, look.colour);
             let text = if first {
                 text.as_str()
             } else {
@@ -223,19 +256,22 @@ fn write_page<T: Show>(app: &mut App<'_>, items: &[T], columns: &mut Columns) ->
 
 /// Shows one record: its details, or the response unchanged.
 pub fn one<T: Show>(app: &mut App<'_>, item: &T) -> Result<(), Failure> {
-    let look = app.look();
+    response(app, item, &item.name(), |look| table::record(item.details(look), look))
+}
+
+/// Shows a response: unchanged for programs, and as `layout` returns it for people.
+pub fn response<M: Message + Name>(
+    app: &mut App<'_>,
+    message: &M,
+    name: &str,
+    layout: impl FnOnce(Look) -> String,
+) -> Result<(), Failure> {
     let text = match app.format() {
-        Format::Json => json::pretty(item)?,
-        Format::Jsonl => json::line(item)?,
-        Format::Yaml => json::yaml(item)?,
-        Format::Name => format!("{}\n", clean(&item.name())),
-        Format::Table | Format::Wide => {
-            let mut lines = item.details(look);
-            if !look.wide {
-                lines.retain(|(_, value)| !value.is_absent());
-            }
-            table::details(&lines, look.colour)
-        }
+        Format::Json => json::pretty(message)?,
+        Format::Jsonl => json::line(message)?,
+        Format::Yaml => json::yaml(message)?,
+        Format::Name => format!("{}\n", clean(name)),
+        Format::Table | Format::Wide => layout(app.look()),
     };
     Ok(app.text(&text)?)
 }

@@ -16,6 +16,7 @@ pub mod namespaces;
 pub mod operations;
 pub mod peers;
 pub mod presence;
+pub mod rebalance;
 pub mod shards;
 pub mod status;
 pub mod style;
@@ -57,6 +58,11 @@ impl Format {
             Self::Jsonl => "jsonl",
             Self::Name => "name",
         }
+    }
+
+    /// Returns true for the formats that are laid out for people.
+    pub fn is_table(self) -> bool {
+        matches!(self, Self::Table | Self::Wide)
     }
 
     /// True where a program reads, so that errors are JSON too.

@@ -16,6 +16,14 @@ pub async fn confirm(app: &mut App<'_>, yes: bool, question: &str) -> Result<(),
             "add --yes to confirm, or --dry-run to see what would happen",
         ));
     }
+    match ask(app, question).await? {
+        true => Ok(()),
+        false => Err(Failure::found("declined", "not confirmed; nothing was changed", "")),
+    }
+}
+
+/// Asks `question` at the terminal. Returns true only for `y` or `yes`.
+pub async fn ask(app: &mut App<'_>, question: &str) -> Result<bool, Failure> {
     write!(app.streams.err, "{question} [y/N] ")?;
     app.streams.err.flush()?;
     // On a thread of its own, so that Ctrl-C is heard meanwhile.
@@ -28,8 +36,5 @@ pub async fn confirm(app: &mut App<'_>, yes: bool, question: &str) -> Result<(),
         // Ctrl-D: what follows begins a line of its own.
         writeln!(app.streams.err)?;
     }
-    match line.trim().to_ascii_lowercase().as_str() {
-        "y" | "yes" => Ok(()),
-        _ => Err(Failure::found("declined", "not confirmed; nothing was changed", "")),
-    }
+    Ok(matches!(line.trim().to_ascii_lowercase().as_str(), "y" | "yes"))
 }

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use api_client::Client;
 use clap::Args;
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use proto::v1::{GetOperationRequest, Operation, operation::State};
 use tokio::time::Instant;
 
 use crate::{
     app::App,
     failure::Failure,
-    output::{clean, operations, word},
+    output::{operations, word},
+    progress::Spinner,
 };
 
 /// How long one long poll waits: short enough that a dead node is noticed, long enough to be idle between changes.
@@ -46,7 +46,8 @@ pub async fn until_ended(
         "detached; the operation goes on",
         format!("resume with `mesh operations watch {id}`"),
     );
-    let spinner = Spinner::new(app, id);
+    let spinner = Spinner::new(app);
+    spinner.show(&format!("operation {id}"));
     let mut operation: Option<Operation> = None;
     loop {
         let left = deadline.saturating_duration_since(Instant::now());
@@ -69,7 +70,7 @@ pub async fn until_ended(
                 let now = answer.message;
                 let news = operation.as_ref().is_none_or(|known| known.version != now.version);
                 if news {
-                    spinner.show(&now);
+                    spinner.show(&progress_line(&now));
                     spinner.suspend(|| changed(app, &now))?;
                 }
                 let ended = now.state() != State::Running;
@@ -121,44 +122,16 @@ pub fn goal(operation: &Operation) -> Result<(), Failure> {
     ))
 }
 
-/// A line of progress on a terminal; nothing elsewhere. Cleared when dropped.
-struct Spinner(ProgressBar);
-
-impl Spinner {
-    fn new(app: &App<'_>, id: &str) -> Self {
-        if !app.streams.err_is_terminal {
-            return Self(ProgressBar::hidden());
-        }
-        let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
-        if let Ok(style) = ProgressStyle::with_template("{spinner} ({elapsed}) {wide_msg}") {
-            bar.set_style(style);
-        }
-        bar.set_message(format!("operation {}", clean(id)));
-        bar.enable_steady_tick(Duration::from_millis(120));
-        Self(bar)
+/// Describes an operation's progress. The detail comes before the step, because a terminal cuts off the end.
+fn progress_line(operation: &Operation) -> String {
+    let mut message = operation.target.clone();
+    if let Some(progress) = operations::progress(operation) {
+        message.push_str(&format!(" {progress}"));
     }
-
-    /// How far it is. What it waits for comes before its step: a terminal cuts off the end.
-    fn show(&self, operation: &Operation) {
-        let mut message = clean(&operation.target).into_owned();
-        if let Some(progress) = operations::progress(operation) {
-            message.push_str(&format!(" {progress}"));
+    for part in [operation.detail.clone(), operations::step(operation)] {
+        if !part.is_empty() {
+            message.push_str(&format!(" · {part}"));
         }
-        for part in [operation.detail.clone(), operations::step(operation)] {
-            if !part.is_empty() {
-                message.push_str(&format!(" · {}", clean(&part)));
-            }
-        }
-        self.0.set_message(message);
     }
-
-    fn suspend<T>(&self, write: impl FnOnce() -> T) -> T {
-        self.0.suspend(write)
-    }
-}
-
-impl Drop for Spinner {
-    fn drop(&mut self) {
-        self.0.finish_and_clear();
-    }
+    message
 }

@@ -124,12 +124,24 @@ pub async fn follow<M: WatchMethod>(app: &mut App<'_>, request: M::Request, args
 where
     M::Response: Shown,
 {
-    let mut request = request;
+    let mut lines = M::Response::columns();
+    follow_with::<M>(app, request, args, |message, app| message.lines(&mut lines, app)).await
+}
+
+/// Follows a watch as [`follow`] does. `layout` returns a message's lines for people.
+pub async fn follow_with<M: WatchMethod>(
+    app: &mut App<'_>,
+    mut request: M::Request,
+    args: &WatchArgs,
+    mut layout: impl FnMut(&M::Response, &App<'_>) -> Result<String, Failure>,
+) -> Result<(), Failure>
+where
+    M::Response: Shown,
+{
     if !args.token.is_empty() {
         M::resume(&mut request, args.token.clone());
     }
     let mut watch: Watch<M> = app.client()?.watch(request);
-    let mut lines = M::Response::columns();
     let until = args.limit.map(|limit| Instant::now() + limit);
     app.on_interrupt("no longer watching", String::new());
     loop {
@@ -145,7 +157,7 @@ where
                 if part == Part::Begun {
                     app.tell_downgrades();
                 }
-                show(app, part, &message, &mut lines)?;
+                show(app, part, &message, &mut layout)?;
             }
             Event::Interrupted { why, anew } => {
                 let how = if anew { "; it begins anew" } else { "" };
@@ -158,7 +170,12 @@ where
     }
 }
 
-fn show<T: Shown>(app: &mut App<'_>, part: Part, message: &T, lines: &mut watch::Lines) -> Result<(), Failure> {
+fn show<T: Shown>(
+    app: &mut App<'_>,
+    part: Part,
+    message: &T,
+    layout: impl FnOnce(&T, &App<'_>) -> Result<String, Failure>,
+) -> Result<(), Failure> {
     app.streams.now = jiff::Timestamp::now();
     let text = match app.format() {
         Format::Json | Format::Jsonl => json::line(message)?,
@@ -170,7 +187,7 @@ fn show<T: Shown>(app: &mut App<'_>, part: Part, message: &T, lines: &mut watch:
             .collect(),
         Format::Table | Format::Wide => match part {
             Part::Begun | Part::Progress => return Ok(()),
-            Part::Snapshot { .. } | Part::Revision => message.lines(lines, app)?,
+            Part::Snapshot { .. } | Part::Revision => layout(message, app)?,
         },
     };
     app.text(&text)?;

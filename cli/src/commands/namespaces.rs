@@ -5,6 +5,7 @@ mod delete;
 mod get;
 mod list;
 mod policy;
+mod rebalance;
 mod reshape;
 
 use std::time::Duration;
@@ -36,7 +37,7 @@ pub enum Verb {
     Create(create::Args),
     /// Place its shards anew: by another preference, in more or fewer copies, onto peers that came (asks)
     Reshape(reshape::Args),
-    /// Change what its moves are held to
+    /// Change the limits of its moves, and its rules for the rebalancer
     Policy(policy::Args),
     /// Take a namespace away (asks)
     Delete(delete::Args),

@@ -7,9 +7,11 @@ mod enable;
 mod get;
 mod history;
 mod list;
+mod loads;
 mod locate;
 mod move_to;
 mod pause;
+mod rebalance;
 mod resume;
 mod simulate;
 mod watch;
@@ -49,6 +51,9 @@ pub enum Verb {
     Enable(which::Args),
     /// Follow what happens to shards
     Watch(watch::Args),
+    /// Move shards by load: plan, approve, follow, stop, undo, explain
+    #[command(subcommand)]
+    Rebalance(rebalance::Verb),
 }
 
 /// Runs one verb.
@@ -67,5 +72,6 @@ pub async fn run(app: &mut App<'_>, verb: Verb) -> Result<(), Failure> {
         Verb::Disable(args) => disable::run(app, args).await,
         Verb::Enable(args) => enable::run(app, args).await,
         Verb::Watch(args) => watch::run(app, args).await,
+        Verb::Rebalance(verb) => rebalance::run(app, verb).await,
     }
 }

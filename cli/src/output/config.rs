@@ -14,10 +14,12 @@ use super::{
 };
 use crate::{failure::Failure, mutation::Subject};
 
-/// A value as people write it: a duration where it is one.
+/// Returns a value as `mesh config set` takes it: `15m`, `20%`, `0.5%`.
 fn value(value: u64, unit: &str) -> String {
     match (unit, value) {
         ("ms", 1..) => api_client::duration::format(Duration::from_millis(value)),
+        ("percent", _) => format!("{value}%"),
+        ("permille", _) => format!("{}.{}%", value / 10, value % 10),
         _ => value.to_string(),
     }
 }

@@ -46,6 +46,28 @@ fn policy(namespace: &Namespace) -> [String; 4] {
     ]
 }
 
+/// Returns the namespace's rules for the rebalancer, in the words of their flags. Older nodes send none.
+fn rebalance(namespace: &Namespace) -> Vec<(&'static str, Text)> {
+    let Some(rules) = &namespace.rebalance else {
+        return Vec::new();
+    };
+    let own = |value: Option<u32>, unit| Text::from(value.map_or_else(String::new, |value| format!("{value}{unit}")));
+    let enabled = match rules.enabled {
+        Some(false) => Text::new("off").styled(style::YELLOW),
+        Some(true) | None => Text::new("on"),
+    };
+    vec![
+        ("rebalance", enabled),
+        ("trigger", own(rules.trigger, "%")),
+        ("band", own(rules.band, "%")),
+        ("plan moves", own(rules.plan_moves, "")),
+        ("approvals", Text::new(&rules.approvals)),
+        ("shard rest", duration(rules.shard_rest.as_ref()).into()),
+        ("healthy copies min", own(rules.healthy_copies_min, "")),
+        ("window (UTC)", Text::new(&rules.window)),
+    ]
+}
+
 impl Subject for Namespace {
     fn standing(&self) -> String {
         word(self.phase().as_str_name())
@@ -116,7 +138,7 @@ impl Show for Namespace {
             false => relative(time.as_ref(), look.now),
         };
         let [hand_off, moves_max, step, max_moved] = policy(self);
-        vec![
+        let mut lines = vec![
             ("id", Text::new(&self.id)),
             ("phase", phase(self.phase())),
             ("operation", Text::new(&self.operation)),
@@ -129,6 +151,9 @@ impl Show for Namespace {
             ("moves at once", Text::new(&moves_max)),
             ("time for a step", Text::new(&step)),
             ("max moved", Text::new(&max_moved)),
+        ];
+        lines.extend(rebalance(self));
+        lines.extend([
             ("ticket", Text::new(&self.ticket)),
             ("version", self.version.into()),
             ("etag", Text::new(&self.etag)),
@@ -140,6 +165,7 @@ impl Show for Namespace {
                 "changed",
                 format!("{} (revision {})", time(&self.changed_at), self.changed_revision).into(),
             ),
-        ]
+        ]);
+        lines
     }
 }

@@ -9,14 +9,38 @@ use super::{
     word,
 };
 
+/// The number of hot shards that a table names, unless the format is `wide`.
+const HOTTEST_MAX: usize = 2;
+
 fn condition(condition: presence::Condition) -> Text {
     let text = Text::from(word(condition.as_str_name()));
     match condition {
         presence::Condition::Ready => text.styled(style::GREEN),
         presence::Condition::Busy => text.styled(style::YELLOW),
-        presence::Condition::Leaving => text.styled(style::CYAN),
+        presence::Condition::Leaving | presence::Condition::HandingOver => text.styled(style::CYAN),
         presence::Condition::Unspecified => text,
     }
+}
+
+/// Returns the load in percent of the capacity.
+fn used(presence: &Presence) -> Text {
+    let percent = (u128::from(presence.load) * 100).checked_div(presence.capacity.into());
+    percent.map_or_else(String::new, |percent| format!("{percent}%")).into()
+}
+
+/// Returns the hottest shards with their load, and the number of those left out: `orders/3=80,orders/7=12,+14`.
+fn hottest(presence: &Presence, look: Look) -> Text {
+    let shards = presence
+        .hottest
+        .iter()
+        .take(if look.wide { usize::MAX } else { HOTTEST_MAX });
+    let mut parts: Vec<String> = shards
+        .map(|hot| format!("{}/{}={}", hot.namespace, hot.shard, hot.load))
+        .collect();
+    if let more @ 1.. = presence.hottest.len() - parts.len() {
+        parts.push(format!("+{more}"));
+    }
+    parts.join(",").into()
 }
 
 impl Show for Presence {
@@ -25,7 +49,18 @@ impl Show for Presence {
     }
 
     fn header(wide: bool) -> Vec<&'static str> {
-        let mut header = vec!["peer", "health", "condition", "heard", "load", "capacity", "view"];
+        let mut header = vec![
+            "peer",
+            "health",
+            "condition",
+            "heard",
+            "load",
+            "capacity",
+            "view",
+            "used",
+            "shards",
+            "hottest",
+        ];
         if wide {
             header.push("telemetry");
         }
@@ -50,6 +85,9 @@ impl Show for Presence {
             figure(self.load),
             figure(self.capacity),
             figure(self.seen_revision),
+            used(self),
+            self.shards.into(),
+            hottest(self, look),
         ];
         if look.wide {
             let figures = self.telemetry.iter().map(|(name, figure)| format!("{name}={figure}"));

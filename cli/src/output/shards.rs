@@ -151,6 +151,7 @@ impl Show for Shard {
             ("shard", Text::from(id(self))),
             ("status", status(self.status())),
             ("owner", owner(&self.owner)),
+            ("endpoints", super::list(&self.owner_endpoints, ", ").into()),
             ("replicas", Text::new(&self.replicas.join(", "))),
             ("token", Text::from(token(self.token.as_ref()))),
             ("moving", Text::new(&moving(self))),
@@ -225,7 +226,7 @@ impl Show for Entry {
             of(&|shard| Text::from(token(shard.token.as_ref()))),
             of(&|shard| Text::new(&moving(shard))),
             Text::new(&self.ticket),
-            Text::new(&self.reason),
+            reason(self),
         ];
         if look.wide {
             row.push(of(&|shard| Text::new(&shard.replicas.join(","))));
@@ -240,6 +241,18 @@ impl Show for Entry {
             .zip(self.row(Look { wide: true, ..look }))
             .collect()
     }
+}
+
+/// Returns the actor's reason, followed by the plan that moved the shard and its reason for that move.
+fn reason(entry: &Entry) -> Text {
+    let plan = match entry.plan.as_str() {
+        "" => String::new(),
+        id => format!("plan {id}"),
+    };
+    let parts = [entry.reason.as_str(), &plan, &entry.why]
+        .into_iter()
+        .filter(|part| !part.is_empty());
+    parts.collect::<Vec<_>>().join("; ").into()
 }
 
 /// `p1 -> p2`, or only the owner where it is the one before.

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use anstyle::Style;
 use comfy_table::{Cell, ContentArrangement, Table, presets};
 
-use super::{clean, style::paint};
+use super::{Look, clean, style::paint};
 
 /// Text with a style, kept apart until it is known whether colour is wanted.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -101,6 +101,12 @@ pub fn details(lines: &[(&str, Text)], colour: bool) -> String {
         cells.push(vec![Text::new(name), value.clone()]);
     }
     finish(&mut table, &cells, 0, colour)
+}
+
+/// Lays out the details of a record. Lines without a value are left out, unless the format is `wide`.
+pub fn record(mut lines: Vec<(&str, Text)>, look: Look) -> String {
+    lines.retain(|(_, value)| look.wide || !value.is_absent());
+    details(&lines, look.colour)
 }
 
 fn plain() -> Table {

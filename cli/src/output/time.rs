@@ -3,6 +3,16 @@
 use jiff::Timestamp;
 use prost_types::Timestamp as ProtoTimestamp;
 
+use super::Look;
+
+/// Returns a time for a table: in full if it is wide, relative otherwise.
+pub fn shown(time: Option<&ProtoTimestamp>, look: Look) -> String {
+    match look.wide {
+        true => rfc3339(time),
+        false => relative(time, look.now),
+    }
+}
+
 /// RFC 3339 in UTC; `-` where there is none or it cannot be shown.
 pub fn rfc3339(time: Option<&ProtoTimestamp>) -> String {
     time.and_then(convert)

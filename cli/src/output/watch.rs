@@ -8,9 +8,11 @@ use proto::v1::{
 };
 
 use super::{
-    Look,
+    Look, Show as _,
     audit::outcome,
-    config, diff, operations, shards, style,
+    config, diff, operations,
+    rebalance::{self, controller, events},
+    shards, style,
     table::Text,
     time::{clock, rfc3339},
 };
@@ -53,7 +55,7 @@ impl Lines {
         let rows = match &message.message {
             Some(Part::Snapshot(snapshot)) => {
                 let items = snapshot.items.iter().filter_map(|item| item.record.as_ref());
-                items.map(|item| there(revision, item)).collect()
+                items.map(|item| there(revision, item, look)).collect()
             }
             Some(Part::Unit(unit)) => {
                 let changes = unit.changes.iter();
@@ -114,7 +116,7 @@ impl Lines {
 }
 
 /// What a watch begins with.
-fn there(revision: u64, item: &Record) -> Result<[Text; 7], Failure> {
+fn there(revision: u64, item: &Record, look: Look) -> Result<[Text; 7], Failure> {
     Ok([
         revision.into(),
         Text::new(""),
@@ -122,7 +124,7 @@ fn there(revision: u64, item: &Record) -> Result<[Text; 7], Failure> {
         Text::new(&name_of(item)),
         Text::new(""),
         Text::new(""),
-        Text::new(&what(None, Some(item))?),
+        Text::new(&what(None, Some(item), look)?),
     ])
 }
 
@@ -141,7 +143,7 @@ fn row(revision: u64, unit: &Unit, change: &Change, look: Look) -> Result<[Text;
         Text::new(&format!("{}/{}", change.kind, change.id)),
         Text::new(&unit.actor),
         Text::new(&unit.action),
-        Text::new(&what(before, after)?),
+        Text::new(&what(before, after, look)?),
     ])
 }
 
@@ -167,11 +169,13 @@ pub fn name_of(record: &Record) -> String {
         Record::Approval(approval) => format!("approval/{}", approval.id),
         Record::Namespace(namespace) => format!("namespace/{}", namespace.id),
         Record::Shard(shard) => format!("shard/{}/{}", shard.namespace, shard.shard),
+        Record::RebalancePlan(plan) => plan.name(),
+        Record::Rebalancer(_) => controller::NAME.to_owned(),
     }
 }
 
 /// What differs, on one line; of a record that came or went only what says most.
-fn what(before: Option<&Record>, after: Option<&Record>) -> Result<String, Failure> {
+fn what(before: Option<&Record>, after: Option<&Record>, look: Look) -> Result<String, Failure> {
     match (before, after) {
         (Some(Record::Peer(before)), Some(Record::Peer(after))) => differences(before, after),
         (Some(Record::Operation(before)), Some(Record::Operation(after))) => Ok(progress(before, after)),
@@ -194,7 +198,10 @@ fn what(before: Option<&Record>, after: Option<&Record>) -> Result<String, Failu
             });
             Ok(changed.collect::<Vec<_>>().join(", "))
         }
-        (_, Some(record)) | (Some(record), None) => Ok(standing(record)),
+        (Some(Record::Rebalancer(before)), Some(Record::Rebalancer(after))) => {
+            Ok(events::controller_changes(Some(before), after, look).join("; "))
+        }
+        (_, Some(record)) | (Some(record), None) => Ok(standing(record, look)),
         (None, None) => Ok(String::new()),
     }
 }
@@ -210,7 +217,7 @@ fn progress(before: &Operation, after: &Operation) -> String {
     parts.join(", ")
 }
 
-fn standing(record: &Record) -> String {
+fn standing(record: &Record, look: Look) -> String {
     let word = match record {
         Record::Peer(peer) => peer.status().as_str_name(),
         Record::Operation(operation) => operation.state().as_str_name(),
@@ -219,6 +226,8 @@ fn standing(record: &Record) -> String {
         Record::Namespace(namespace) => namespace.phase().as_str_name(),
         Record::Shard(shard) => return shards::standing(shard),
         Record::Config(config) => return format!("version {}", config.version),
+        Record::RebalancePlan(plan) => return rebalance::progress::summary(plan, look),
+        Record::Rebalancer(rebalancer) => return events::controller_changes(None, rebalancer, look).join("; "),
     };
     super::word(word)
 }

@@ -13,6 +13,7 @@ mod fake;
 mod flows;
 mod golden;
 mod members;
+mod rebalance;
 mod records;
 mod shards;
 mod terminal;

@@ -11,7 +11,7 @@ pub fn now() -> Timestamp {
     Timestamp::from_second(1_790_000_000).unwrap()
 }
 
-fn ago(seconds: i64) -> Option<ProtoTimestamp> {
+pub fn ago(seconds: i64) -> Option<ProtoTimestamp> {
     Some(ProtoTimestamp {
         seconds: 1_790_000_000 - seconds,
         nanos: 0,

@@ -5,12 +5,13 @@ use std::time::{Duration, Instant};
 use prost_types::Duration as ProtoDuration;
 use proto::v1::{
     CreateNamespaceRequest, DeleteNamespaceRequest, DiffShardsResponse, DisableShardRequest, FencingToken,
-    GetShardRequest, ListNamespacesResponse, ListPeersResponse, ListPresenceResponse, ListShardHistoryResponse,
-    ListShardsRequest, ListShardsResponse, MoveShardRequest, Namespace, Operation, Peer, Presence, Preview, Problem,
-    ReshapeNamespaceRequest, SetNamespacePolicyRequest, Shard, ShardChange, ShardLoad, SimulateShardsRequest,
-    SimulateShardsResponse,
+    GetShardRequest, HotShard, ListNamespacesResponse, ListPeersResponse, ListPresenceResponse,
+    ListShardHistoryResponse, ListShardLoadsRequest, ListShardLoadsResponse, ListShardsRequest, ListShardsResponse,
+    MoveShardRequest, Namespace, Operation, Peer, Presence, Preview, Problem, ReshapeNamespaceRequest,
+    SetNamespacePolicyRequest, Shard, ShardChange, ShardLoad, SimulateShardsRequest, SimulateShardsResponse,
     list_shard_history_response::Entry,
-    namespace::{HandOff, Phase, Policy, Strategy},
+    list_shard_loads_response::Item,
+    namespace::{HandOff, Phase, Policy, RebalancePolicy, Strategy},
     operation::{self, State},
     peer::Health,
     presence::Condition,
@@ -45,6 +46,16 @@ pub fn namespace() -> Namespace {
         shards: 4,
         replicas: 1,
         policy: Some(policy()),
+        rebalance: Some(RebalancePolicy {
+            enabled: Some(true),
+            trigger: Some(30),
+            band: None,
+            plan_moves: None,
+            approvals: "admin".into(),
+            shard_rest: Some(ProtoDuration { seconds: 600, nanos: 0 }),
+            healthy_copies_min: Some(1),
+            window: "Mon-Fri 22:00-06:00".into(),
+        }),
         phase: Phase::Active.into(),
         ticket: "OPS-1".into(),
         version: 2,
@@ -202,6 +213,8 @@ fn history() -> ListShardHistoryResponse {
         shard,
         operation: String::new(),
         asked_by: String::new(),
+        plan: String::new(),
+        why: String::new(),
     };
     let of = |number: usize| shards().get(number).cloned();
     ListShardHistoryResponse {
@@ -212,6 +225,8 @@ fn history() -> ListShardHistoryResponse {
                 actor: "system:shards".into(),
                 operation: "op-40".into(),
                 asked_by: "alice".into(),
+                plan: "rp-1".into(),
+                why: "source overloaded".into(),
                 ..entry(42, "shards.begin_moves", "p1", of(1))
             },
             entry(41, "namespaces.advance", "", of(0)),
@@ -232,6 +247,14 @@ fn presence(held_back: &str) -> ListPresenceResponse {
         load: 40,
         telemetry: [("cpu".to_owned(), 12), ("queue".to_owned(), 0)].into(),
         seen_revision: 43,
+        hottest: [(0, 20), (5, 9), (6, 4)]
+            .map(|(shard, load)| HotShard {
+                namespace: "orders".into(),
+                shard,
+                load,
+            })
+            .into(),
+        shards: 4,
     };
     let silent = Presence {
         peer: "p2".into(),
@@ -244,6 +267,20 @@ fn presence(held_back: &str) -> ListPresenceResponse {
         epoch: 1,
         held_back: held_back.into(),
         ..ListPresenceResponse::default()
+    }
+}
+
+fn shard_loads() -> ListShardLoadsResponse {
+    let item = |shard, load, measured| Item {
+        namespace: "orders".into(),
+        shard,
+        owner: "p1".into(),
+        load,
+        measured,
+    };
+    ListShardLoadsResponse {
+        items: vec![item(0, Some(20), true), item(1, Some(7), false), item(2, None, false)],
+        ..Default::default()
     }
 }
 
@@ -298,6 +335,10 @@ fn node() -> Fake {
         ..DiffShardsResponse::default()
     };
     let shards = shards();
+    let located = Shard {
+        owner_endpoints: vec!["10.0.0.1:8443".into(), "10.0.1.1:8443".into()],
+        ..shards[0].clone()
+    };
     node.says("ListNamespaces", [Reply::ok(&namespaces)])
         .says("GetNamespace", [Reply::at(&namespace(), 43)])
         .says("CreateNamespace", [Reply::at(&begun, 41)])
@@ -307,7 +348,8 @@ fn node() -> Fake {
         .says("GetOperation", [Reply::ok(&ended())])
         .says("ListShards", [Reply::ok(&listed(shards.clone(), ""))])
         .says("GetShard", [Reply::at(&shards[1], 43)])
-        .says("LocateShard", [Reply::at(&shards[0], 43)])
+        .says("LocateShard", [Reply::at(&located, 43)])
+        .says("ListShardLoads", [Reply::ok(&shard_loads())])
         .says("ListShardHistory", [Reply::ok(&history())])
         .says("DiffShards", [Reply::at(&loads, 43)])
         .says("SimulateShards", [Reply::at(&simulated(true), 43)])
@@ -329,7 +371,7 @@ fn node() -> Fake {
 const FORMATS: [&str; 6] = ["table", "wide", "json", "yaml", "jsonl", "name"];
 
 /// All formats of one command in one file.
-async fn formats(node: &Fake, name: &str, command: &str, exit: u8) {
+pub async fn formats(node: &Fake, name: &str, command: &str, exit: u8) {
     let mut text = String::new();
     for format in FORMATS {
         let ran = mesh(node, &format!("{command} -o {format}")).await;
@@ -357,6 +399,21 @@ async fn every_format_of_every_answer() {
     ] {
         formats(&node, name, command, 0).await;
     }
+}
+
+#[tokio::test]
+async fn wide_list_shows_all_pages_if_the_load_cannot_be_read() {
+    let node = Fake::default();
+    node.says(
+        "ListShards",
+        [Reply::ok(&listed(shards(), "next")), Reply::ok(&listed(shards(), ""))],
+    );
+    let ran = mesh(&node, "shards list -o wide").await;
+    assert_eq!((ran.exit, ran.out.lines().count()), (0, 9));
+    assert!(ran.err.contains("cannot read the load"), "{}", ran.err);
+    let asked = node.asked();
+    assert_eq!(asked.len(), 3, "the load is asked for once");
+    assert_eq!(asked[1].message::<ListShardLoadsRequest>().shards, [0, 1, 2, 3]);
 }
 
 #[tokio::test]

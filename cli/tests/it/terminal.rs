@@ -15,7 +15,7 @@ use proto::v1::{
 use crate::{
     approvals, clusters, drains,
     fake::{Fake, Reply},
-    members, mesh, shards,
+    members, mesh, rebalance, shards,
 };
 
 /// What ends every question.
@@ -67,7 +67,7 @@ struct Asks {
     looks: usize,
 }
 
-const COMMANDS: [Asks; 10] = [
+const COMMANDS: [Asks; 11] = [
     Asks {
         file: "approvals/approve.rs",
         line: "approvals approve ap-1",
@@ -129,6 +129,13 @@ const COMMANDS: [Asks; 10] = [
         line: "shards disable orders/3",
         question: "Disable shard orders/3? Nobody serves it until it is enabled.",
         method: "DisableShard",
+        looks: 0,
+    },
+    Asks {
+        file: "shards/rebalance/approve.rs",
+        line: "shards rebalance approve rp-1",
+        question: "in the policy of namespace orders\n\nApprove plan rp-1?",
+        method: "ApproveRebalancePlan",
         looks: 0,
     },
     Asks {
@@ -195,6 +202,8 @@ fn node() -> Fake {
                 Reply::at(&operation, 44),
             ],
         )
+        .says("GetRebalancePlan", [Reply::ok(&rebalance::records::pending())])
+        .says("ApproveRebalancePlan", [Reply::ok(&rebalance::records::executing(0))])
         .says("GetUpgrade", [Reply::ok(&upgrade)])
         .says("FinalizeUpgrade", [Reply::at(&FeatureLevel::default(), 44)]);
     node
@@ -331,19 +340,30 @@ fn no_command_that_asks_is_left_out() {
     let known: BTreeSet<String> = COMMANDS.iter().map(|command| command.file.to_owned()).collect();
     assert_eq!(found, known);
 
-    let tree = meshkit_cli::command();
-    let mut said = BTreeSet::new();
-    for noun in tree.get_subcommands() {
-        for verb in noun.get_subcommands() {
-            if verb
-                .get_about()
-                .is_some_and(|about| about.to_string().contains("(asks)"))
-            {
-                said.insert(format!("{} {}", noun.get_name(), verb.get_name()));
-            }
+    // `plan` and `rollback` store a plan before they ask; `rebalance::flows` tests their prompt.
+    let lines = COMMANDS
+        .iter()
+        .map(|command| command.line)
+        .chain(["shards rebalance plan", "shards rebalance rollback"]);
+    let verb = |line: &str| {
+        let words = if line.starts_with("shards rebalance") { 3 } else { 2 };
+        line.split(' ').take(words).collect::<Vec<_>>().join(" ")
+    };
+    assert_eq!(marked_as_asking(&meshkit_cli::command()), lines.map(verb).collect());
+}
+
+/// Returns the subcommands, at any depth, whose help has "(asks)".
+fn marked_as_asking(command: &clap::Command) -> BTreeSet<String> {
+    let mut found = BTreeSet::new();
+    for inner in command.get_subcommands() {
+        let name = inner.get_name();
+        if inner
+            .get_about()
+            .is_some_and(|about| about.to_string().contains("(asks)"))
+        {
+            found.insert(name.to_owned());
         }
+        found.extend(marked_as_asking(inner).iter().map(|verb| format!("{name} {verb}")));
     }
-    let words = |line: &str| line.split(' ').take(2).collect::<Vec<_>>().join(" ");
-    let known: BTreeSet<String> = COMMANDS.iter().map(|command| words(command.line)).collect();
-    assert_eq!(said, known);
+    found
 }

@@ -51,6 +51,13 @@ impl Reply {
         Self::Message(message.encode_to_vec(), metadata)
     }
 
+    /// The messages of a watch. The stream breaks off after the last one.
+    pub fn watch(messages: &[impl Message]) -> Self {
+        Self::ok(&Frames {
+            frames: messages.iter().map(Message::encode_to_vec).collect(),
+        })
+    }
+
     /// `not_leader`, naming a leader's endpoint where there is one.
     pub fn not_leader(api: Option<&str>) -> Self {
         let leader = api.map(|api| v1::problem::Leader {
@@ -183,6 +190,16 @@ impl Fake {
                     .call(request)
                     .await
             }
+            "meshkit.v1.RebalanceService" => {
+                v1::rebalance_service_server::RebalanceServiceServer::new(self)
+                    .call(request)
+                    .await
+            }
+            "meshkit.v1.WatchService" => {
+                v1::watch_service_server::WatchServiceServer::new(self)
+                    .call(request)
+                    .await
+            }
             "meshkit.v1.AuthService" => AuthServiceServer::new(self).call(request).await,
             _ => Ok(Status::unimplemented("no such service").into_http()),
         }
@@ -290,6 +307,44 @@ impl v1::backup_service_server::BackupService for Fake {
     }
 }
 
+/// The encoded messages of a stream.
+#[derive(Message)]
+struct Frames {
+    #[prost(bytes = "vec", repeated, tag = "1")]
+    frames: Vec<Vec<u8>>,
+}
+
+macro_rules! watches {
+    ($($method:ident = $name:literal ($request:ident) -> $stream:ident<$message:ident>;)*) => {
+        #[tonic::async_trait]
+        impl v1::watch_service_server::WatchService for Fake {
+            $(
+                type $stream = tonic::codegen::BoxStream<v1::$message>;
+
+                async fn $method(&self, request: Request<v1::$request>) -> Result<Response<Self::$stream>, Status> {
+                    let Frames { frames } = self.handle($name, request).await?.into_inner();
+                    let decode = |frame: Vec<u8>| v1::$message::decode(&*frame).map_err(|_| Status::internal("frame"));
+                    Ok(Response::new(Box::pin(tonic::codegen::tokio_stream::iter(frames.into_iter().map(decode)))))
+                }
+            )*
+        }
+    };
+}
+
+watches! {
+    watch = "Watch" (WatchRequest) -> WatchStream<WatchMessage>;
+    watch_peers = "WatchPeers" (WatchPeersRequest) -> WatchPeersStream<WatchMessage>;
+    watch_operations = "WatchOperations" (WatchOperationsRequest) -> WatchOperationsStream<WatchMessage>;
+    watch_clusters = "WatchClusters" (WatchClustersRequest) -> WatchClustersStream<WatchMessage>;
+    watch_config = "WatchConfig" (WatchConfigRequest) -> WatchConfigStream<WatchMessage>;
+    watch_approvals = "WatchApprovals" (WatchApprovalsRequest) -> WatchApprovalsStream<WatchMessage>;
+    watch_namespaces = "WatchNamespaces" (WatchNamespacesRequest) -> WatchNamespacesStream<WatchMessage>;
+    watch_shards = "WatchShards" (WatchShardsRequest) -> WatchShardsStream<WatchMessage>;
+    watch_rebalance_plans = "WatchRebalancePlans" (WatchRebalancePlansRequest) -> WatchRebalancePlansStream<WatchMessage>;
+    watch_rebalancer = "WatchRebalancer" (WatchRebalancerRequest) -> WatchRebalancerStream<WatchMessage>;
+    watch_audit = "WatchAudit" (WatchAuditRequest) -> WatchAuditStream<WatchAuditMessage>;
+}
+
 macro_rules! services {
     ($($module:ident::$service:ident { $($method:ident = $name:literal ($request:ident) -> $response:ident;)* })*) => {
         $(
@@ -349,6 +404,20 @@ services! {
     presence_service_server::PresenceService {
         heartbeat = "Heartbeat" (HeartbeatRequest) -> HeartbeatResponse;
         list_presence = "ListPresence" (ListPresenceRequest) -> ListPresenceResponse;
+        list_shard_loads = "ListShardLoads" (ListShardLoadsRequest) -> ListShardLoadsResponse;
+    }
+    rebalance_service_server::RebalanceService {
+        list_rebalance_plans = "ListRebalancePlans" (ListRebalancePlansRequest) -> ListRebalancePlansResponse;
+        get_rebalance_plan = "GetRebalancePlan" (GetRebalancePlanRequest) -> RebalancePlan;
+        create_rebalance_plan = "CreateRebalancePlan" (CreateRebalancePlanRequest) -> RebalancePlan;
+        approve_rebalance_plan = "ApproveRebalancePlan" (ApproveRebalancePlanRequest) -> RebalancePlan;
+        reject_rebalance_plan = "RejectRebalancePlan" (RejectRebalancePlanRequest) -> RebalancePlan;
+        cancel_rebalance_plan = "CancelRebalancePlan" (CancelRebalancePlanRequest) -> RebalancePlan;
+        pause_rebalance_plan = "PauseRebalancePlan" (PauseRebalancePlanRequest) -> RebalancePlan;
+        resume_rebalance_plan = "ResumeRebalancePlan" (ResumeRebalancePlanRequest) -> RebalancePlan;
+        rollback_rebalance_plan = "RollbackRebalancePlan" (RollbackRebalancePlanRequest) -> RebalancePlan;
+        get_rebalancer = "GetRebalancer" (GetRebalancerRequest) -> Rebalancer;
+        explain_rebalancer = "ExplainRebalancer" (ExplainRebalancerRequest) -> RebalancerExplanation;
     }
     approval_service_server::ApprovalService {
         list_approvals = "ListApprovals" (ListApprovalsRequest) -> ListApprovalsResponse;

@@ -3,11 +3,11 @@
 use api_client::Client;
 use proto::v1::{
     CreateNamespaceRequest, GetNamespaceRequest, ListPeersRequest,
-    namespace::{Policy, Strategy},
+    namespace::{Policy, RebalancePolicy, Strategy},
     peer::Status,
 };
 
-use super::PolicyArgs;
+use super::{PolicyArgs, rebalance::RebalanceArgs};
 use crate::{
     app::App,
     failure::Failure,
@@ -47,6 +47,8 @@ pub struct Args {
     #[command(flatten)]
     policy: PolicyArgs,
     #[command(flatten)]
+    rules: RebalanceArgs,
+    #[command(flatten)]
     wait: WaitArgs,
     #[command(flatten)]
     mutation: MutationArgs,
@@ -62,6 +64,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         shards: args.shards,
         replicas: args.replicas,
         policy: args.policy.over(Policy::default()),
+        rebalance: args.rules.over(RebalancePolicy::default()),
         ..CreateNamespaceRequest::default()
     };
     args.mutation.apply(&mut request);
@@ -70,14 +73,14 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         let made = client.create_namespace(request).await?.message;
         super::settled(app, &client, &made, &args.wait).await?;
         bare(app, &client, &selector).await;
-        return Ok(());
+        return args.rules.require_support(&made);
     }
     let now = || client.get_namespace(GetNamespaceRequest { id: args.id.clone() });
     let call = || client.create_namespace(request.clone());
     let answer = mutation::record(app, &args.mutation, Effect::Changed("created"), now, call).await?;
     super::tell_operation(app, &answer);
     bare(app, &client, &request.selector).await;
-    Ok(())
+    args.rules.require_support(&answer.message)
 }
 
 /// Warns where nobody is there to own its shards. That is allowed: peers may come. Where the mesh does not answer it says

@@ -2,7 +2,7 @@
 
 use proto::v1::{GetNamespaceRequest, SetNamespacePolicyRequest, namespace::Policy};
 
-use super::PolicyArgs;
+use super::{PolicyArgs, rebalance::RebalanceArgs};
 use crate::{
     app::App,
     failure::Failure,
@@ -19,22 +19,26 @@ pub struct Args {
     #[command(flatten)]
     policy: PolicyArgs,
     #[command(flatten)]
+    rules: RebalanceArgs,
+    #[command(flatten)]
     mutation: MutationArgs,
 }
 
 pub async fn run(app: &mut App<'_>, mut args: Args) -> Result<(), Failure> {
-    if args.policy.over(Policy::default()).is_none() {
+    if args.policy.over(Policy::default()).is_none() && args.rules.is_empty() {
         return Err(Failure::usage(
-            "nothing is said of what moves are held to",
-            "give --hand-off, --moves-max, --step or --max-moved; `mesh namespaces get` shows what they are",
+            "cannot change the policy: no value is given",
+            "give --hand-off, --moves-max, --rebalance or another flag of --help; `mesh namespaces get` shows the present values",
         ));
     }
     let client = app.client()?;
     let get = || GetNamespaceRequest { id: args.id.clone() };
-    let mut policy = Policy::default();
-    if !args.policy.is_whole() {
+    let (mut policy, mut rebalance) = (Policy::default(), None);
+    if !args.policy.is_whole() || !args.rules.is_empty() {
         // The mesh takes a policy whole: the rest is what it is now, on the condition that it still is.
         let namespace = client.get_namespace(get()).await?.message;
+        args.rules.require_support(&namespace)?;
+        rebalance = args.rules.over(namespace.rebalance.unwrap_or_default());
         policy = namespace.policy.unwrap_or_default();
         if args.mutation.if_match.is_empty() {
             args.mutation.if_match = namespace.etag;
@@ -43,6 +47,7 @@ pub async fn run(app: &mut App<'_>, mut args: Args) -> Result<(), Failure> {
     let mut request = SetNamespacePolicyRequest {
         id: args.id.clone(),
         policy: args.policy.over(policy),
+        rebalance,
         ..SetNamespacePolicyRequest::default()
     };
     args.mutation.apply(&mut request);

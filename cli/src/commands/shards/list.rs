@@ -3,6 +3,7 @@
 use api_client::{Answer, Client, watch::WatchShards};
 use proto::v1::{ListShardsRequest, ListShardsResponse, WatchShardsRequest, list_shards_request::Sort, shard::Status};
 
+use super::loads::LoadColumn;
 use crate::{
     app::App,
     failure::Failure,
@@ -15,6 +16,10 @@ use crate::{
 
 /// Which shards, and in which order.
 #[derive(Debug, clap::Args)]
+#[command(
+    after_long_help = "-o wide adds each shard's load, in its owner's unit. `~` marks an estimate: the owner reported \
+    only its total and its hottest shards."
+)]
 pub struct Args {
     /// Only shards of this namespace
     #[arg(long, value_name = "ID", value_parser = values::id)]
@@ -87,8 +92,37 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     };
     match args.summary {
         true => summary(app, &client, list).await,
+        false if app.format() == Format::Wide => with_load(app, &client, &args.page, list).await,
         false => listing::list(app, &args.page, list).await,
     }
+}
+
+async fn with_load<F>(
+    app: &mut App<'_>,
+    client: &Client,
+    page: &listing::Page,
+    list: impl Fn(u32, String) -> F,
+) -> Result<(), Failure>
+where
+    F: Future<Output = api_client::Result<Answer<ListShardsResponse>>>,
+{
+    let column = LoadColumn::default();
+    let fetch = |limit, cursor| {
+        let (listed, column) = (list(limit, cursor), &column);
+        async move {
+            let answer = listed.await?;
+            column.read(client, &answer.message.items).await;
+            Ok(answer)
+        }
+    };
+    listing::list_with(app, page, &[("load", &|shard| column.cell(shard))], fetch).await?;
+    if let Some(error) = column.into_error() {
+        app.remark(&format!(
+            "note: cannot read the load from the leader: {}",
+            error.detail()
+        ));
+    }
+    Ok(())
 }
 
 async fn watch(app: &mut App<'_>, args: Args) -> Result<(), Failure> {

@@ -158,7 +158,9 @@ fn shard_of(message: WatchMessage) -> Option<Shard> {
         | Record::Cluster(_)
         | Record::Config(_)
         | Record::Approval(_)
-        | Record::Namespace(_) => None,
+        | Record::Namespace(_)
+        | Record::RebalancePlan(_)
+        | Record::Rebalancer(_) => None,
     })
 }
 

@@ -1,0 +1,25 @@
+//! `mesh shards rebalance get`
+
+use crate::{
+    app::App,
+    failure::Failure,
+    listing,
+    output::{Show as _, rebalance},
+};
+
+/// The plan to show.
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// The plan's id
+    #[arg(value_parser = super::plan_id)]
+    plan: String,
+}
+
+pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
+    let plan = super::fetch(&app.client()?, &args.plan).await?;
+    listing::response(app, &plan, &plan.name(), |look| rebalance::plan::full(&plan, look))?;
+    match super::report::next_step(app, &plan) {
+        Some(step) if app.format().is_table() => Ok(app.line(&format!("\n{step}"))?),
+        Some(_) | None => Ok(()),
+    }
+}

@@ -1,0 +1,28 @@
+//! `mesh shards rebalance rollback`
+
+use proto::v1::RollbackRebalancePlanRequest;
+
+use super::{follow::WaitArgs, start};
+use crate::{app::App, failure::Failure, mutation::MutationArgs};
+
+/// The plan to undo.
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// The plan to undo. Shards that have moved on since stay where they are
+    #[arg(value_parser = super::plan_id)]
+    plan: String,
+    #[command(flatten)]
+    wait: WaitArgs,
+    #[command(flatten)]
+    mutation: MutationArgs,
+}
+
+pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
+    let mut request = RollbackRebalancePlanRequest {
+        id: args.plan,
+        ..Default::default()
+    };
+    args.mutation.apply(&mut request);
+    let created = app.client()?.rollback_rebalance_plan(request).await?;
+    start::offer(app, created, &args.mutation, &args.wait).await
+}

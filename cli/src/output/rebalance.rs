@@ -1,0 +1,28 @@
+//! The rebalancer for people: plans, their progress, guardrails, and the controller's state.
+
+pub mod controller;
+pub mod events;
+pub mod guardrails;
+mod loads;
+mod moves;
+pub mod plan;
+pub mod progress;
+
+use super::Look;
+
+/// The most rows of a table, unless the format is `wide`.
+const ROWS_MAX: usize = 20;
+
+/// Removes the rows that a table has no room for, and returns them.
+fn cut<T>(rows: &mut Vec<T>, look: Look) -> Vec<T> {
+    match look.wide {
+        true => Vec::new(),
+        false => rows.split_off(rows.len().min(ROWS_MAX)),
+    }
+}
+
+/// Joins the sections that are not empty, with a blank line between them.
+fn sections(parts: impl IntoIterator<Item = String>) -> String {
+    let parts: Vec<String> = parts.into_iter().filter(|part| !part.is_empty()).collect();
+    parts.join("\n")
+}

@@ -1,0 +1,93 @@
+//! The controller's state, and its explanation of why shards move or stay.
+
+use proto::v1::{RebalancePlan, Rebalancer, RebalancerExplanation, rebalancer::Outlier};
+
+use super::{cut, guardrails, loads, progress, sections};
+use crate::output::{
+    Look, clean, count, style,
+    table::{self, Text},
+    time::shown,
+};
+
+/// The name of the controller's record.
+pub const NAME: &str = "rebalancer/mesh";
+
+fn state(state: &str) -> Text {
+    Text::new(state).styled(match state {
+        "steady" | "completed" => style::GREEN,
+        "executing" => style::CYAN,
+        "failed" => style::RED,
+        _ => style::YELLOW,
+    })
+}
+
+/// Returns the controller's state, the progress of its `plan`, the peers outside their band, and the guardrails.
+pub fn status(rebalancer: &Rebalancer, plan: Option<&RebalancePlan>, look: Look) -> String {
+    let plan = match plan {
+        Some(plan) => format!("{} {}", plan.id, progress::summary(plan, look)),
+        None => rebalancer.plan.clone(),
+    };
+    let details = vec![
+        ("state", state(&rebalancer.state)),
+        ("since", shown(rebalancer.since.as_ref(), look).into()),
+        ("plan", plan.into()),
+        ("mode", Text::new(&rebalancer.mode)),
+        ("newcomers", Text::new(&rebalancer.newcomers)),
+        (
+            "outside the band",
+            count(rebalancer.outside_count.into(), "peer").into(),
+        ),
+    ];
+    sections([
+        table::record(details, look),
+        outliers(rebalancer, look),
+        guardrails::section("shards stay because of", &rebalancer.guardrails, look),
+    ])
+}
+
+fn outliers(rebalancer: &Rebalancer, look: Look) -> String {
+    let mut outliers: Vec<&Outlier> = rebalancer.outside.iter().collect();
+    if outliers.is_empty() {
+        return String::new();
+    }
+    outliers.sort_by_key(|outlier| std::cmp::Reverse(outlier.percent.abs_diff(100)));
+    let hidden = cut(&mut outliers, look).len();
+    let yes_or_no = |is: bool| Text::new(if is { "yes" } else { "no" });
+    let rows = outliers.iter().map(|outlier| {
+        vec![
+            Text::new(&outlier.peer),
+            format!("{}%", outlier.percent).into(),
+            shown(outlier.since.as_ref(), look).into(),
+            yes_or_no(outlier.due),
+            yes_or_no(outlier.newcomer),
+        ]
+    });
+    let table = table::rows(&["peer", "of share", "since", "due", "newcomer"], rows, look.colour);
+    match (rebalancer.outside_count as usize).saturating_sub(outliers.len()) {
+        0 => table,
+        more if hidden > 0 => format!("{table}and {more} more: -o wide shows {hidden} of them\n"),
+        more => format!("{table}and {more} more: `mesh presence list` shows the load of every peer\n"),
+    }
+}
+
+/// Returns the explanation: the summary and the guardrails first, then the figures behind them.
+pub fn explanation(explanation: &RebalancerExplanation, look: Look) -> String {
+    let scorers = explanation
+        .scorers
+        .iter()
+        .map(|(name, weight)| format!("{name}={weight}"));
+    let details = vec![
+        ("state", state(&explanation.state)),
+        ("plan", Text::new(&explanation.plan)),
+        ("a plan made now", count(explanation.moves.into(), "move").into()),
+        ("band", format!("{}%", explanation.band_percent).into()),
+        ("trigger", format!("{}%", explanation.trigger_percent).into()),
+        ("scorers", scorers.collect::<Vec<_>>().join(", ").into()),
+    ];
+    sections([
+        format!("{}\n", clean(&explanation.summary)),
+        guardrails::section("shards stay because of", &explanation.guardrails, look),
+        loads::present(&explanation.peers, look),
+        table::record(details, look),
+    ])
+}

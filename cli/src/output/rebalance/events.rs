@@ -1,0 +1,117 @@
+//! Lines of `mesh shards rebalance watch`: state changes, milestones of plans, and guardrail hits.
+
+use prost_types::Timestamp;
+use proto::v1::{
+    RebalancePlan, Rebalancer, WatchMessage,
+    audit_record::{self, record::Record},
+    watch_message::Message,
+};
+
+use super::{guardrails, progress};
+use crate::output::{
+    Look, clean, count,
+    time::{clock, rfc3339},
+};
+
+/// The most peers, and the most guardrail hits, that one change lists, unless the format is `wide`.
+const LISTED_MAX: usize = 5;
+
+fn line(at: Option<&Timestamp>, text: &str, look: Look) -> String {
+    let at = if look.wide { rfc3339(at) } else { clock(at, look.now) };
+    format!("{at:<9}  {}\n", clean(text))
+}
+
+/// Returns the line for a new version of a plan. Empty if it is no milestone and the format is not `wide`.
+pub fn plan(before: Option<&RebalancePlan>, after: &RebalancePlan, look: Look) -> String {
+    if !look.wide && before.is_some_and(|before| !progress::is_milestone(before, after)) {
+        return String::new();
+    }
+    let text = format!("plan {} {}", after.id, progress::summary(after, look));
+    line(after.changed_at.as_ref(), &text, look)
+}
+
+/// Returns the lines for a message of a watch. Plans that ended before the watch began are left out.
+pub fn message(message: &WatchMessage, look: Look) -> String {
+    match &message.message {
+        Some(Message::Snapshot(snapshot)) => {
+            let lines = snapshot.items.iter().map(|item| match &item.record {
+                Some(Record::RebalancePlan(open)) if !progress::is_settled(open) => plan(None, open, look),
+                Some(Record::Rebalancer(now)) => controller(now.since.as_ref(), None, now, look),
+                _ => String::new(),
+            });
+            lines.collect()
+        }
+        Some(Message::Unit(unit)) => {
+            let at = unit.proposed_at.as_ref();
+            let lines = unit
+                .changes
+                .iter()
+                .map(|change| match (side(&change.before), side(&change.after)) {
+                    (Some(Record::RebalancePlan(before)), Some(Record::RebalancePlan(after))) => {
+                        plan(Some(before), after, look)
+                    }
+                    (_, Some(Record::RebalancePlan(after))) => plan(None, after, look),
+                    (Some(Record::Rebalancer(before)), Some(Record::Rebalancer(after))) => {
+                        controller(at, Some(before), after, look)
+                    }
+                    (_, Some(Record::Rebalancer(after))) => controller(at, None, after, look),
+                    _ => String::new(),
+                });
+            lines.collect()
+        }
+        Some(Message::Begun(_) | Message::Progress(_)) | None => String::new(),
+    }
+}
+
+fn side(record: &Option<audit_record::Record>) -> Option<&Record> {
+    record.as_ref()?.record.as_ref()
+}
+
+fn controller(at: Option<&Timestamp>, before: Option<&Rebalancer>, after: &Rebalancer, look: Look) -> String {
+    let changes = controller_changes(before, after, look);
+    changes.iter().map(|change| line(at, change, look)).collect()
+}
+
+/// Describes a change of the controller's record: its state, the peers outside their band, and guardrail hits.
+pub fn controller_changes(before: Option<&Rebalancer>, after: &Rebalancer, look: Look) -> Vec<String> {
+    let mut changes = match before {
+        None => vec![format!("state {}", after.state)],
+        Some(before) if before.state != after.state => vec![format!("state {} -> {}", before.state, after.state)],
+        Some(_) => Vec::new(),
+    };
+    let empty = Rebalancer::default();
+    let before = before.unwrap_or(&empty);
+    let listed_max = if look.wide { usize::MAX } else { LISTED_MAX };
+    if outliers(before, listed_max) != outliers(after, listed_max) {
+        changes.push(outliers(after, listed_max));
+    }
+    let is_new = |hit: &&_| !before.guardrails.iter().any(|old| guardrails::is_same_hit(old, hit));
+    let mut hits = after.guardrails.iter().filter(is_new);
+    let listed = hits.by_ref().take(listed_max);
+    changes.extend(listed.map(|hit| format!("guardrail {}", guardrails::line(hit, look))));
+    if let more @ 1.. = hits.count() {
+        changes.push(format!(
+            "and {more} more: `mesh shards rebalance status` shows the guardrails"
+        ));
+    }
+    if after.guardrails.is_empty() && !before.guardrails.is_empty() {
+        changes.push("no guardrail applies".to_owned());
+    }
+    changes
+}
+
+fn outliers(rebalancer: &Rebalancer, listed_max: usize) -> String {
+    if rebalancer.outside_count == 0 {
+        return "no peer is outside the band".to_owned();
+    }
+    let peers = rebalancer.outside.iter().take(listed_max).map(|outlier| {
+        let due = if outlier.due { " (due)" } else { "" };
+        format!("{} {}%{due}", outlier.peer, outlier.percent)
+    });
+    let mut peers: Vec<String> = peers.collect();
+    if let more @ 1.. = (rebalancer.outside_count as usize).saturating_sub(peers.len()) {
+        peers.push(format!("and {more} more"));
+    }
+    let count = count(rebalancer.outside_count.into(), "peer");
+    format!("{count} outside the band: {}", peers.join(", "))
+}

@@ -1,0 +1,65 @@
+//! Rules that keep shards from moving.
+
+use std::collections::BTreeSet;
+
+use proto::v1::Guardrail;
+
+use crate::output::{
+    Look, clean, style,
+    time::{clock, relative},
+};
+
+/// The most hits of one rule that are listed, unless the format is `wide`. No rule is left out.
+const HITS_MAX: usize = 3;
+
+/// Returns the rule, its cause, its figures and its retry time on one line.
+pub fn line(guardrail: &Guardrail, look: Look) -> String {
+    format!(
+        "{}: {} ({})",
+        guardrail.rule,
+        guardrail.detail,
+        figures(guardrail, look)
+    )
+}
+
+fn figures(guardrail: &Guardrail, look: Look) -> String {
+    let figures = format!("measured {}, limit {}", guardrail.measured, guardrail.limit);
+    match guardrail.retry_at.as_ref() {
+        None => figures,
+        at => format!("{figures}, until {}, {}", clock(at, look.now), relative(at, look.now)),
+    }
+}
+
+/// Returns true if both have the same rule, peer and namespace. The figures may differ.
+pub fn is_same_hit(one: &Guardrail, other: &Guardrail) -> bool {
+    (&one.rule, &one.peer, &one.namespace) == (&other.rule, &other.peer, &other.namespace)
+}
+
+/// Lists guardrails under a title, grouped by rule, with their hints. Empty if there are none.
+pub fn section(title: &str, guardrails: &[Guardrail], look: Look) -> String {
+    if guardrails.is_empty() {
+        return String::new();
+    }
+    let mut text = format!("{title}:\n");
+    let mut rules = BTreeSet::new();
+    for first in guardrails.iter().filter(|hit| rules.insert(hit.rule.clone())) {
+        let mut hits: Vec<&Guardrail> = guardrails.iter().filter(|hit| hit.rule == first.rule).collect();
+        let total = hits.len();
+        if !look.wide {
+            hits.truncate(HITS_MAX);
+        }
+        let rule = style::paint(look.colour, style::YELLOW, &clean(&first.rule));
+        for hit in &hits {
+            let figures = figures(hit, look);
+            text.push_str(&format!("  {rule}: {}\n    {}\n", clean(&hit.detail), clean(&figures)));
+        }
+        if total > hits.len() {
+            text.push_str(&format!("  {rule}: {} more: -o wide shows all\n", total - hits.len()));
+        }
+        let hints: BTreeSet<&str> = hits.iter().map(|hit| hit.hint.as_str()).collect();
+        for hint in hints.into_iter().filter(|hint| !hint.is_empty()) {
+            text.push_str(&format!("    hint: {}\n", clean(hint)));
+        }
+    }
+    text
+}
