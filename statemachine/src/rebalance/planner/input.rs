@@ -1,0 +1,239 @@
+//! Translates the mesh, its loads and its policies into the search's [`Problem`].
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{
+    Goal, PlanRequest,
+    search::{self, Group, Mobility, Problem, is_beyond, ratio},
+};
+use crate::{
+    MeshState, PeerId,
+    load::{Loads, PeerLoad, eligible_owners, preferred_region},
+    plan::shards::{Standing, standing},
+    rebalance::{Policy, healthy_copies},
+    record::{Namespace, NamespacePhase, Peer, Shard, ShardStatus},
+};
+
+/// The widest band of a fill, in percent. A wide `rebalance.band` must not overfill a newcomer.
+const FILL_BAND_MAX: u64 = 10;
+
+/// The rule that keeps a shard with its owner. Rules that end by themselves come first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Pin {
+    Cooldown { left_ms: u64 },
+    WindowClosed { opens_wall_ms: u64 },
+    NamespaceBusy,
+    Held,
+    Copies { healthy: u64 },
+    Disabled,
+    OtherNamespace,
+}
+
+/// A peer and its load, with the moves in flight counted as done.
+pub struct PeerEntry<'a> {
+    pub record: &'a Peer,
+    /// `None` if the peer registered after the loads were estimated.
+    pub estimate: Option<&'a PeerLoad>,
+    pub load: u64,
+    pub shards: u64,
+}
+
+/// A namespace and the rules in force for it.
+pub struct NamespaceEntry<'a> {
+    pub record: &'a Namespace,
+    pub policy: Policy,
+    /// The rule that keeps all its shards in place.
+    pin: Option<Pin>,
+}
+
+/// A problem, and the records that its indexes stand for.
+pub struct Input<'a> {
+    pub mesh: &'a MeshState,
+    pub loads: &'a Loads,
+    pub request: &'a PlanRequest,
+    pub problem: Problem,
+    pub peers: Vec<PeerEntry<'a>>,
+    pub namespaces: Vec<NamespaceEntry<'a>>,
+    pub shards: Vec<&'a Shard>,
+}
+
+impl<'a> Input<'a> {
+    pub fn read(mesh: &'a MeshState, loads: &'a Loads, request: &'a PlanRequest) -> Self {
+        let settings = mesh.settings();
+        let fills = matches!(request.goal, Goal::Newcomers(_));
+        let band = settings.rebalance_band_percent;
+        let problem = Problem {
+            fills,
+            band_percent: if fills { band.min(FILL_BAND_MAX) } else { band },
+            trigger_percent: settings.rebalance_trigger_percent,
+            gain_permille: settings.rebalance_gain_permille,
+            moves_max: settings.rebalance_plan_moves as usize,
+            shards: Vec::with_capacity(mesh.shard_count() as usize),
+            ..Problem::default()
+        };
+        let peers = mesh.peers_after(None).map(|record| PeerEntry {
+            record,
+            estimate: loads.peer(&record.id),
+            load: 0,
+            shards: 0,
+        });
+        let shards = Vec::with_capacity(mesh.shard_count() as usize);
+        let mut input = Self {
+            mesh,
+            loads,
+            request,
+            problem,
+            peers: peers.collect(),
+            namespaces: Vec::new(),
+            shards,
+        };
+        input.read_peers();
+        input.read_namespaces();
+        input.read_shards();
+        input.mark_due();
+        input
+    }
+
+    fn read_peers(&mut self) {
+        let count_max_percent = self.mesh.settings().rebalance_count_max_percent;
+        let mut zones = BTreeMap::new();
+        for (index, entry) in self.peers.iter().enumerate() {
+            let Peer { id, spec, .. } = entry.record;
+            let zone = match spec.zone.as_str() {
+                "" => None,
+                zone => Some(*zones.entry((&spec.region, zone)).or_insert(index)),
+            };
+            let sharing = entry
+                .estimate
+                .filter(|estimate| estimate.has_share() && self.is_in_scope(estimate));
+            let peer = sharing.map(|estimate| search::Peer {
+                pool: estimate.pool,
+                zone,
+                share: estimate.share,
+                count_max: (estimate.count_share * count_max_percent / 100).max(1),
+                takes: estimate.takes()
+                    && standing(entry.record) == Standing::Takes
+                    && !self.request.avoided.contains_key(id),
+                due: false,
+            });
+            self.problem.peers.push(peer.unwrap_or(search::Peer {
+                zone,
+                ..search::Peer::default()
+            }));
+        }
+    }
+
+    /// Returns false if the plan is for one namespace and the peer is in another pool.
+    pub fn is_in_scope(&self, peer: &PeerLoad) -> bool {
+        self.request
+            .namespace
+            .as_ref()
+            .is_none_or(|id| self.loads.namespace_pool(id) == peer.pool)
+    }
+
+    fn read_namespaces(&mut self) {
+        let mut owner_sets = BTreeMap::new();
+        for record in self.mesh.namespaces_after(None) {
+            let spec = &record.spec;
+            let owner_set = *owner_sets
+                .entry((&spec.peers, preferred_region(spec)))
+                .or_insert_with(|| {
+                    let mut members = vec![false; self.peers.len()];
+                    for peer in eligible_owners(self.mesh, spec) {
+                        members[peer] = true;
+                    }
+                    self.problem.owner_sets.push(members);
+                    self.problem.owner_sets.len() - 1
+                });
+            let policy = Policy::of(self.mesh, record);
+            // The mesh's own thresholds decide who is due. A namespace only adds to them, and not for fills.
+            let stricter = |own: u64, mesh: u64| if own > mesh && !self.problem.fills { own } else { 0 };
+            self.problem.groups.push(Group {
+                owner_set,
+                trigger_percent: stricter(policy.trigger_percent, self.problem.trigger_percent),
+                band_percent: stricter(policy.band_percent, self.problem.band_percent),
+                moves_max: policy.plan_moves,
+                extra_moves_max: ratio(spec.shards.into(), spec.policy.moved_permille_max.into(), 1_000),
+            });
+            let pin = self.namespace_pin(record, &policy);
+            self.namespaces.push(NamespaceEntry { record, policy, pin });
+        }
+    }
+
+    fn namespace_pin(&self, namespace: &Namespace, policy: &Policy) -> Option<Pin> {
+        let wall_ms = self.request.wall_ms;
+        if self.request.namespace.as_ref().is_some_and(|id| *id != namespace.id) {
+            Some(Pin::OtherNamespace)
+        } else if !policy.enabled {
+            Some(Pin::Disabled)
+        } else if namespace.phase != NamespacePhase::Active {
+            Some(Pin::NamespaceBusy)
+        } else if !self.problem.fills && !policy.window.is_open(wall_ms) {
+            Some(Pin::WindowClosed {
+                opens_wall_ms: policy.window.opens_at(wall_ms),
+            })
+        } else {
+            None
+        }
+    }
+
+    /// Returns the rule that keeps a shard with its owner; of several, the last in order.
+    pub fn pin(&self, group: usize, shard: &Shard) -> Option<Pin> {
+        let NamespaceEntry { policy, pin, .. } = &self.namespaces[group];
+        let healthy = healthy_copies(self.mesh, shard);
+        let left_ms = policy.rest_left_ms(shard, self.request.now_ms);
+        (*pin)
+            .max((shard.status != ShardStatus::Active).then_some(Pin::Held))
+            .max((healthy < policy.healthy_copies_min).then_some(Pin::Copies { healthy }))
+            .max((left_ms > 0).then_some(Pin::Cooldown { left_ms }))
+    }
+
+    fn read_shards(&mut self) {
+        let ids: Vec<&str> = self.peers.iter().map(|entry| entry.record.id.as_str()).collect();
+        let index_of = |id: &PeerId| ids.binary_search(&id.as_str()).ok();
+        for (group, namespace) in self.mesh.namespaces_after(None).enumerate() {
+            let loads = self.loads.shards_of(&namespace.id);
+            for shard in self.mesh.shards_of(&namespace.id) {
+                let bound_for = shard.moving.as_ref().map(|moving| &moving.to).or(shard.owner.as_ref());
+                let Some(owner) = bound_for.and_then(index_of) else {
+                    continue;
+                };
+                let mobility = match self.pin(group, shard) {
+                    None => Mobility::Free,
+                    Some(Pin::Cooldown { .. }) if self.problem.fills => Mobility::Reluctant,
+                    Some(_) => Mobility::Pinned,
+                };
+                let first_copy = self.problem.copies.len();
+                self.problem.copies.extend(shard.replicas.iter().filter_map(index_of));
+                let (load, copies) = (loads.get(shard.id.index), first_copy..self.problem.copies.len());
+                self.problem.shards.push(search::Shard {
+                    load,
+                    owner,
+                    group,
+                    copies,
+                    mobility,
+                });
+                self.shards.push(shard);
+                self.peers[owner].load += load;
+                self.peers[owner].shards += 1;
+            }
+        }
+    }
+
+    fn mark_due(&mut self) {
+        let (trigger, band) = (self.problem.trigger_percent, self.problem.band_percent);
+        // An underloaded peer that takes nothing cannot be helped, so it must not hide the other outliers.
+        let triggered = self.peers.iter().zip(&self.problem.peers).filter(|(entry, peer)| {
+            is_beyond(entry.load, peer.share, trigger) && (peer.takes || entry.load > peer.share)
+        });
+        let triggered_pools: BTreeSet<usize> = triggered.filter_map(|(_, peer)| peer.pool).collect();
+        for (entry, peer) in self.peers.iter().zip(&mut self.problem.peers) {
+            let Some(pool) = peer.pool else { continue };
+            peer.due = match &self.request.goal {
+                Goal::Outliers if triggered_pools.contains(&pool) => is_beyond(entry.load, peer.share, trigger),
+                Goal::Outliers => is_beyond(entry.load, peer.share, band),
+                Goal::Due(peers) | Goal::Newcomers(peers) => peers.contains(&entry.record.id),
+            };
+        }
+    }
+}

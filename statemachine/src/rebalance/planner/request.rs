@@ -1,0 +1,33 @@
+//! The planner's input beside the mesh and its load.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::{NamespaceId, PeerId};
+
+/// The peers that a plan is made for. All other peers only give or take shards.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum Goal {
+    /// A load plan that an operator asked for: every peer beyond its trigger is due.
+    /// In a pool without such a peer, every peer outside its band is due.
+    #[default]
+    Outliers,
+    /// A load plan that brings these peers into their band.
+    Due(BTreeSet<PeerId>),
+    /// A plan that fills these peers to their fair share.
+    Newcomers(BTreeSet<PeerId>),
+}
+
+/// A request for a plan.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PlanRequest {
+    /// The peers that the plan is made for.
+    pub goal: Goal,
+    /// Limits the plan to the shards of one namespace.
+    pub namespace: Option<NamespaceId>,
+    /// Peers that must not receive shards, each with the mesh time at which that ends.
+    pub avoided: BTreeMap<PeerId, u64>,
+    /// Mesh time, for cooldowns.
+    pub now_ms: u64,
+    /// Milliseconds since the Unix epoch, for maintenance windows.
+    pub wall_ms: u64,
+}

@@ -1,0 +1,77 @@
+//! One step that brings a newcomer closer to its fair share.
+//!
+//! A newcomer gets a cross-section of the pool: shards of every namespace, and of average load.
+//! The hottest shards would fill it with fewer moves, but would meet cold caches and leave the counts uneven.
+
+use super::{
+    assignment::{Assignment, Route},
+    balance,
+    bin::Item,
+    problem::{Reason, ratio},
+};
+
+/// Appends a move from the fullest peer that has a suitable shard. Returns false if there is none.
+pub fn step(assignment: &mut Assignment, newcomer: usize) -> bool {
+    let routes = balance::routes(assignment, newcomer);
+    let fitting = routes
+        .iter()
+        .find_map(|route| Some((*route, choose(assignment, *route)?)));
+    let oversized = || {
+        let candidate = balance::last_resort(assignment, &routes)?;
+        (assignment.bins[newcomer].deficit() > 0).then_some((candidate.route, candidate.item))
+    };
+    let Some((route, item)) = fitting.or_else(oversized) else {
+        return false;
+    };
+    assignment.shift(route, item, Reason::Fill);
+    true
+}
+
+/// Returns the load of the heaviest shard that may fill the route's target.
+pub fn load_max(assignment: &Assignment, route: Route) -> u64 {
+    let (from, to) = assignment.ends(route);
+    let nearer_to_share = (2 * to.share.saturating_sub(to.load)).saturating_sub(1);
+    // Moving `level` makes both ends equally full. With twice as much they would only change places.
+    let level = ratio(from.load + to.load, to.share, from.share + to.share).saturating_sub(to.load);
+    let keeps_objective = (from.spare() + from.excess()).saturating_add(to.deficit());
+    nearer_to_share
+        .min(to.room())
+        .min(level + level / 2)
+        .min(keeps_objective)
+}
+
+fn choose(assignment: &Assignment, route: Route) -> Option<Item> {
+    let (from, to) = assignment.ends(route);
+    let pool = assignment.pool_of(route.to);
+    let shards_missing = ratio(to.share, pool.count, pool.load).saturating_sub(to.count);
+    let ideal = (to.share - to.load) / shards_missing.max(1);
+    // Inside its band, a newcomer is not topped up with shards that hardly count.
+    let least = if to.deficit() > 0 {
+        assignment.gain_min(route)
+    } else {
+        pool.load / pool.count.max(1) / 2
+    };
+    let most = load_max(assignment, route);
+    let preference = |item: &Item| {
+        let mobility = assignment.problem.shards[item.shard].mobility;
+        let needs_copying = !assignment.holds_copy(route.to, *item);
+        (
+            mobility,
+            assignment.crowding(route, *item),
+            needs_copying,
+            item.load.abs_diff(ideal),
+            item.shard,
+        )
+    };
+    // Once the newcomer has its number of shards, the remaining slots go to those that close the gap.
+    let closing = (shards_missing == 0 && to.deficit() > 0).then(|| {
+        assignment
+            .nearest(route, from.offers(least, most), ideal)
+            .min_by_key(|item| item.load.abs_diff(ideal))
+    });
+    closing.unwrap_or_else(|| {
+        assignment
+            .sample(route, from.offers(least, most))
+            .min_by_key(preference)
+    })
+}
