@@ -214,6 +214,18 @@ rules! {
     WAITED_FOR: "not_waited_for", "the step waits for this peer";
     /// Acknowledging.
     TOKEN_IS_CURRENT: "stale_token", "the token is the shard's own";
+    /// Verbs of a plan.
+    PLAN_EXISTS: "not_found", "the plan exists";
+    /// Verbs of a plan.
+    PLAN_STEP_ALLOWED: "plan_transition", "the plan's state allows the request";
+    /// Approving a plan.
+    PLAN_FRESH: "plan_stale", "the plan has not expired, and its moves can still run";
+    /// Starting a plan.
+    NO_PLAN_EXECUTES: "plan_running", "no other plan is executing";
+    /// Making a plan.
+    PLANS_BELOW_LIMIT: "resource_exhausted", "there is room for one more pending plan";
+    /// Rolling a plan back.
+    PLAN_CAN_BE_UNDONE: "nothing_to_roll_back", "a shard that the plan moved can return";
     /// Finalize.
     FEATURE_LEVEL_KNOWN: "feature_level_unknown", "the programs know the feature level";
 }

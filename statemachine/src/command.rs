@@ -6,10 +6,11 @@
 use serde::{Deserialize, Serialize};
 
 use crate::handlers::{
-    AdvanceDrainPeers, AdvanceReshape, ApproveStaged, BeginMoves, BeginSession, CompactHistory, CreateNamespace,
-    DeleteNamespace, DrainPeerWithTerms, DrainPeers, EndMoveStep, EndSessions, EndStaged, ExpireDrain, HoldShard,
-    MoveShard, ObservePeers, PatchPeerSpec, PlaceCopies, RecordChange, RejectStaged, ReshapeNamespace,
-    SetNamespacePolicy, ShapeNamespace,
+    AdvanceDrainPeers, AdvancePlan, AdvanceReshape, ApprovePlan, ApproveStaged, BeginMoves, BeginSession, CancelPlan,
+    CompactHistory, CreateNamespace, CreateNamespaceWithRebalance, CreatePlan, DeleteNamespace, DrainPeerWithTerms,
+    DrainPeers, EndMoveStep, EndSessions, EndStaged, ExpireDrain, ExpirePlans, HoldShard, MoveShard, ObservePeers,
+    PatchPeerSpec, PausePlan, PlaceCopies, RecordChange, RejectPlan, RejectStaged, ReshapeNamespace, ResumePlan,
+    RollbackPlan, SetNamespacePolicy, SetRebalancePolicy, SetRebalancer, ShapeNamespace,
 };
 use crate::{
     Checks, Event, MeshState, Origin, Position, Record, Rejection, Rule, Stamp,
@@ -214,4 +215,16 @@ table! {
     PatchPeerSpec,
     // Feature level 3.
     ChangeNodes,
+    CreatePlan,
+    ApprovePlan,
+    RejectPlan,
+    CancelPlan,
+    PausePlan,
+    ResumePlan,
+    RollbackPlan,
+    AdvancePlan,
+    ExpirePlans,
+    SetRebalancer,
+    SetRebalancePolicy,
+    CreateNamespaceWithRebalance,
 }

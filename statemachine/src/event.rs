@@ -3,8 +3,10 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ApprovalId, ClusterId, Epoch, Hash, MeshId, NamespaceId, NodeId, OperationId, PeerId, Revision, Timeline,
-    record::{ApprovalState, Health, MoveStep, OperationState, ShardId, ShardStatus},
+    ApprovalId, ClusterId, Epoch, Hash, MeshId, NamespaceId, NodeId, OperationId, PeerId, PlanId, Revision, Timeline,
+    record::{
+        ApprovalState, Guardrail, Health, MoveStep, OperationState, PlanState, RebalancerState, ShardId, ShardStatus,
+    },
 };
 
 /// What happened. The records themselves are in the changes of the same unit.
@@ -158,6 +160,37 @@ pub enum Event {
         /// How.
         health: Health,
     },
+    /// A rebalance plan was made.
+    PlanCreated(PlanId),
+    /// A person approved a plan.
+    PlanApproved {
+        /// The plan.
+        plan: PlanId,
+        /// The approver.
+        actor: String,
+    },
+    /// A plan began to execute.
+    PlanStarted(PlanId),
+    /// A plan was paused.
+    PlanPaused(PlanId),
+    /// A paused plan was resumed.
+    PlanResumed(PlanId),
+    /// A plan ended.
+    PlanEnded {
+        /// The plan.
+        plan: PlanId,
+        /// Its last state.
+        state: PlanState,
+    },
+    /// A guardrail began to keep shards from moving.
+    GuardrailHit {
+        /// The plan that it throttles; none if it is one of the controller's findings.
+        plan: Option<PlanId>,
+        /// The guardrail.
+        guardrail: Guardrail,
+    },
+    /// The rebalancer entered a state.
+    RebalancerChanged(RebalancerState),
 }
 
 /// A request that was refused before it became a command.

@@ -25,7 +25,7 @@ impl InvalidId {
 }
 
 /// Checks `[a-z0-9]([a-z0-9._-]{0,62}[a-z0-9])?`.
-fn check(text: &str) -> Result<(), InvalidId> {
+pub(crate) fn check(text: &str) -> Result<(), InvalidId> {
     let bytes = text.as_bytes();
     let edge = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
     let inner = |b: u8| edge(b) || matches!(b, b'.' | b'_' | b'-');
@@ -122,8 +122,36 @@ text_id! {
     /// A request that waits, or waited, for a second person.
     ApprovalId
 }
+text_id! {
+    /// A rebalance plan.
+    PlanId
+}
+
+impl PlanId {
+    const PREFIX: &str = "rp-";
+
+    /// Returns the id of a plan that is made at a position: unique across timelines, and sorted by revision.
+    #[must_use]
+    pub fn at(position: crate::Position) -> Self {
+        let short = position.timeline.0 >> 104;
+        Self(format!("{}{:012}-{short:06x}", Self::PREFIX, position.revision.0).into())
+    }
+}
 
 impl ApprovalId {
+    /// Names a plan in the refusal of an approver. A plan is its own request for approval.
+    pub(crate) fn of_plan(plan: &PlanId) -> Self {
+        Self(plan.0.clone())
+    }
+
+    /// Returns the group of CLI commands that show and decide the request.
+    pub(crate) fn commands(&self) -> &'static str {
+        match self.0.starts_with(PlanId::PREFIX) {
+            true => "mesh shards rebalance",
+            false => "mesh approvals",
+        }
+    }
+
     /// The id of a request that was staged at a position: unique across timelines, and sorted by revision.
     #[must_use]
     pub fn at(position: crate::Position) -> Self {

@@ -15,9 +15,11 @@ pub mod clock;
 pub mod cluster;
 pub mod codec;
 pub mod digest;
+pub mod load;
 pub mod plan;
 pub mod presence;
 pub mod protection;
+pub mod rebalance;
 pub mod record;
 pub mod rows;
 pub mod selector;
@@ -46,7 +48,7 @@ pub use self::{
     handlers::*,
     ids::{
         ApprovalId, ClusterId, Epoch, Hash, ID_BYTES_MAX, InvalidId, MeshId, NamespaceId, NodeId, OperationId, PeerId,
-        Revision, TimelineId,
+        PlanId, Revision, TimelineId,
     },
     position::{Etag, Position, Timeline},
     record::Record,

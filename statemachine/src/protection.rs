@@ -27,6 +27,8 @@ const ALSO: &[(&str, &str, u32)] = &[
     // A reshaping moves shards to where the request says; the policy sets how many.
     ("namespaces.reshape", "shards.move", SINCE),
     ("namespaces.set_policy", "namespaces.reshape", SINCE),
+    // A plan moves shards.
+    ("rebalance.execute", "shards.move", SINCE),
     // Going back sets earlier values, and the same values can be set by hand.
     ("config.rollback", "config.set", SINCE),
     ("config.set", "config.rollback", SINCE),
@@ -46,6 +48,13 @@ pub const FREE: &[(&str, &str)] = &[
     ("peers.cordon", "leaves every shard where it is"),
     ("peers.uncordon", "puts a peer back into service"),
     ("peers.undrain", "puts a peer back into service"),
+    ("rebalance.plan", "moves nothing until the plan is approved"),
+    ("rebalance.rollback", "moves nothing until the new plan is approved"),
+    ("rebalance.approve", "applies `approvals.rebalance.execute` itself"),
+    ("rebalance.reject", "leaves every shard where it is"),
+    ("rebalance.cancel", "only keeps moves from beginning"),
+    ("rebalance.pause", "only keeps moves from beginning"),
+    ("rebalance.resume", "continues a plan that was approved"),
     ("shards.cancel_move", "leaves the shard where it is"),
     ("shards.pause", "leaves the shard where it is"),
     ("shards.resume", "puts a shard back into service"),
@@ -72,6 +81,9 @@ const SETTINGS: &[(&str, Towards, &str)] = &[
     ("presence.suspect_after", Towards::Less, "peers.drain_forced"),
     ("presence.drift", Towards::Less, "peers.drain_forced"),
     ("presence.silent_percent", Towards::More, "peers.drain_forced"),
+    // In mode `auto` the controller starts plans without approval.
+    ("rebalance.mode", Towards::More, "rebalance.execute"),
+    ("rebalance.newcomers", Towards::More, "rebalance.execute"),
 ];
 
 impl Towards {
@@ -167,6 +179,23 @@ mod tests {
         "policy.peers_active_min",
         "presence.steady_beats",
         "approvals.ttl",
+        // These shape plans. The modes and the approval rules decide if a plan starts.
+        "rebalance.trigger",
+        "rebalance.band",
+        "rebalance.hold",
+        "rebalance.urgent",
+        "rebalance.gain",
+        "rebalance.plan_moves",
+        "rebalance.rest",
+        "rebalance.plan_ttl",
+        "rebalance.incident_rest",
+        "rebalance.ramp",
+        "rebalance.count_max",
+        "rebalance.weight.count",
+        "rebalance.weight.load",
+        "rebalance.weight.backlog",
+        "rebalance.weight.latency",
+        "rebalance.weight.errors",
     ];
 
     #[test]

@@ -23,10 +23,10 @@ use std::{fmt::Display, ops::RangeInclusive};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ApprovalId, ClusterId, Etag, NamespaceId, OperationId, PeerId, Revision,
+    ApprovalId, ClusterId, Etag, NamespaceId, OperationId, PeerId, PlanId, Revision,
     record::{
-        ApprovalState, Approvers, ClusterPhase, FencingToken, MoveStep, NamespacePhase, OperationState, Scope, ShardId,
-        ShardStatus,
+        ApprovalState, Approvers, ClusterPhase, FencingToken, Guardrail, MoveStep, NamespacePhase, OperationState,
+        PlanState, PlanVerb, Scope, ShardId, ShardStatus, Staleness,
     },
 };
 

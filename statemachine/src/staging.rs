@@ -172,10 +172,15 @@ fn make_room(view: &View<'_>) -> Effects {
 /// What is only let go to make room is no part of what was asked for.
 fn is_housekeeping(kind: Kind) -> bool {
     match kind {
-        Kind::Operation | Kind::Checkpoint | Kind::Approval | Kind::Session => true,
-        Kind::Mesh | Kind::Peer | Kind::Cluster | Kind::Config | Kind::Certificate | Kind::Namespace | Kind::Shard => {
-            false
-        }
+        Kind::Operation | Kind::Checkpoint | Kind::Approval | Kind::Session | Kind::Plan | Kind::PlanBody => true,
+        Kind::Mesh
+        | Kind::Peer
+        | Kind::Cluster
+        | Kind::Config
+        | Kind::Certificate
+        | Kind::Namespace
+        | Kind::Shard
+        | Kind::Rebalancer => false,
     }
 }
 

@@ -2,7 +2,10 @@
 
 mod approvals;
 mod by_peer;
+mod changes;
 mod load;
+mod plans;
+mod records;
 mod scrub;
 mod shards;
 mod write;
@@ -13,16 +16,13 @@ use imbl::{OrdMap, OrdSet, Vector};
 
 pub use self::load::{LoadError, Loader};
 pub use self::scrub::{Mismatch, Tally};
-use self::{approvals::Approvals, shards::Shards};
+use self::{approvals::Approvals, plans::Plans, shards::Shards};
 use crate::{
-    ClusterId, ClusterState, Epoch, Hash, OperationId, PeerId, Position, Record, Revision, Stamp, Unit,
+    ClusterId, ClusterState, Epoch, Hash, OperationId, PeerId, Position, Revision, Stamp,
     codec::{self, Format},
     digest::Digest,
     idempotency,
-    record::{
-        Certificate, Checkpoint, Cluster, Config, Kind, Mesh, Meta, Operation, OperationState, Peer, PeerStatus,
-        Session, Settings, ShardId,
-    },
+    record::{Certificate, Checkpoint, Cluster, Config, Mesh, Operation, Peer, PeerStatus, Session, Settings},
     rows::HeadRow,
 };
 
@@ -72,6 +72,7 @@ pub struct MeshState {
     approvals: Approvals,
     sessions: OrdMap<Hash, Row<Session>>,
     shards: Shards,
+    plans: Plans,
     checkpoints: OrdMap<Revision, Row<Checkpoint>>,
     pub(crate) idempotency: idempotency::Table,
     pub(crate) position: Position,
@@ -351,145 +352,5 @@ impl MeshState {
     #[must_use]
     pub fn idempotency_keys(&self) -> usize {
         self.idempotency.len()
-    }
-
-    /// What a record carries about its changes.
-    #[must_use]
-    pub fn meta(&self, kind: Kind, id: &str) -> Option<Meta> {
-        self.record(kind, id).map(|record| *record.meta())
-    }
-
-    /// A record of any kind.
-    #[must_use]
-    pub fn record(&self, kind: Kind, id: &str) -> Option<Record> {
-        match kind {
-            Kind::Mesh => {
-                let row = self.mesh.as_ref().filter(|row| row.record.id.as_str() == id)?;
-                Some(Record::Mesh(row.record.clone()))
-            }
-            Kind::Peer => self.peers.get(id).map(|row| Record::Peer(row.record.clone())),
-            Kind::Operation => self.operations.get(id).map(|row| Record::Operation(row.record.clone())),
-            Kind::Checkpoint => {
-                let revision = Revision(id.parse().ok()?);
-                self.checkpoints
-                    .get(&revision)
-                    .map(|row| Record::Checkpoint(row.record.clone()))
-            }
-            Kind::Cluster => self.clusters.get(id).map(|row| Record::Cluster(row.record.clone())),
-            Kind::Config => {
-                let row = self.config.as_ref().filter(|_| id == Config::ID)?;
-                Some(Record::Config(row.record.clone()))
-            }
-            Kind::Certificate => self
-                .certificates
-                .get(&Hash::parse(id)?)
-                .map(|row| Record::Certificate(row.record.clone())),
-            Kind::Approval => self
-                .approvals
-                .all
-                .get(id)
-                .map(|row| Record::Approval(row.record.clone())),
-            Kind::Session => self
-                .sessions
-                .get(&Hash::parse(id)?)
-                .map(|row| Record::Session(row.record.clone())),
-            Kind::Namespace => {
-                let row = self.shards.namespaces.get(id);
-                row.map(|row| Record::Namespace(row.record.clone()))
-            }
-            Kind::Shard => {
-                let row = self.shards.all.get(&id.parse::<ShardId>().ok()?);
-                row.map(|row| Record::Shard(row.record.clone()))
-            }
-        }
-    }
-
-    /// Takes back what a unit did to the records, to look at the state as it was before. Only records and position go
-    /// back; digest, chain and idempotency keys stay, so the result is for reading.
-    pub fn revert(&mut self, unit: &Unit) {
-        for change in unit.changes() {
-            match (&change.before, &change.after) {
-                // The result is for reading: no row hash is kept.
-                (Some(before), _) => drop(self.insert(before.clone(), Hash::default())),
-                (None, Some(after)) => drop(self.delete(after.kind(), &after.id())),
-                (None, None) => {}
-            }
-        }
-        self.position = unit.parent;
-    }
-
-    fn delete(&mut self, kind: Kind, id: &str) -> Option<Hash> {
-        match kind {
-            Kind::Mesh => self.mesh.take().map(|row| row.hash),
-            Kind::Peer => self.peers.remove(id).map(|row| row.hash),
-            Kind::Operation => {
-                self.running.remove(id);
-                self.operations.remove(id).map(|row| row.hash)
-            }
-            Kind::Checkpoint => {
-                let revision = Revision(id.parse().ok()?);
-                self.checkpoints.remove(&revision).map(|row| row.hash)
-            }
-            Kind::Cluster => self.clusters.remove(id).map(|row| row.hash),
-            Kind::Config => {
-                self.settings = Arc::default();
-                self.config.take().map(|row| row.hash)
-            }
-            Kind::Certificate => self.certificates.remove(&Hash::parse(id)?).map(|row| row.hash),
-            Kind::Approval => self.approvals.remove(id),
-            Kind::Session => self.sessions.remove(&Hash::parse(id)?).map(|row| row.hash),
-            Kind::Namespace => self.shards.namespaces.remove(id).map(|row| row.hash),
-            Kind::Shard => self.shards.remove(&id.parse().ok()?),
-        }
-    }
-
-    /// Puts a record into its map; answers the hash of the row that it replaces.
-    fn insert(&mut self, record: Record, hash: Hash) -> Option<Hash> {
-        match record {
-            Record::Mesh(record) => self.mesh.replace(Row { record, hash }).map(|row| row.hash),
-            Record::Peer(record) => self
-                .peers
-                .insert(record.id.clone(), Row { record, hash })
-                .map(|row| row.hash),
-            Record::Operation(record) => {
-                match record.state {
-                    OperationState::Running => self.running.insert(record.id.clone()),
-                    OperationState::Succeeded | OperationState::Cancelled | OperationState::Failed => {
-                        self.running.remove(&record.id)
-                    }
-                };
-                self.operations
-                    .insert(record.id.clone(), Row { record, hash })
-                    .map(|row| row.hash)
-            }
-            Record::Checkpoint(record) => self
-                .checkpoints
-                .insert(record.revision, Row { record, hash })
-                .map(|row| row.hash),
-            Record::Cluster(record) => self
-                .clusters
-                .insert(record.id.clone(), Row { record, hash })
-                .map(|row| row.hash),
-            Record::Config(record) => {
-                self.settings = record.settings();
-                self.config.replace(Row { record, hash }).map(|row| row.hash)
-            }
-            Record::Certificate(record) => self
-                .certificates
-                .insert(record.id, Row { record, hash })
-                .map(|row| row.hash),
-            Record::Approval(record) => self.approvals.insert(record, hash),
-            Record::Session(record) => self
-                .sessions
-                .insert(record.id, Row { record, hash })
-                .map(|row| row.hash),
-            Record::Namespace(record) => {
-                let namespaces = &mut self.shards.namespaces;
-                namespaces
-                    .insert(record.id.clone(), Row { record, hash })
-                    .map(|row| row.hash)
-            }
-            Record::Shard(record) => self.shards.insert(record, hash),
-        }
     }
 }

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::approver::{check_another_person, check_not_counted, check_scope};
 use crate::{
     ApprovalId, Effects, Event, Handler, Record, Rejection, Rule, View, check,
     record::{Approval, ApprovalState, Decision, Kind, Scope},
@@ -62,25 +63,15 @@ impl Handler for ApproveStaged {
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
         let mut approval = open(view, &self.id)?.clone();
         let actor = &view.origin.actor;
-        let another = approval.requester() != actor;
-        view.check(check::APPROVER_IS_ANOTHER, actor, approval.requester(), another, || {
-            Rejection::ApprovalOwn {
-                approval: self.id.clone(),
-            }
-        })?;
-        are_told_apart(view, &approval)?;
+        let earlier = approval.decisions.iter().filter(|decision| decision.agrees);
+        let earlier = earlier.map(|decision| decision.actor.as_str());
+        check_another_person(view, &self.id, approval.requester(), earlier)?;
         // Rules that have become stricter count for what waits already; laxer ones do not.
         approval.approvers = approval.approvers.max(approval.command.handler().approvers(view.mesh));
-        check_scope(view, &approval, self.scope)?;
+        check_scope(view, approval.approvers, self.scope)?;
         let scope = approval.approvers.scope();
-        let mut decisions = approval.decisions.iter();
-        let again = decisions.any(|decision| decision.actor == *actor && decision.scope >= scope);
-        view.check(check::APPROVER_COUNTS, u8::from(again), 0, !again, || {
-            Rejection::ApprovalGiven {
-                approval: self.id.clone(),
-                actor: actor.clone(),
-            }
-        })?;
+        let counted = approval.decisions.iter().filter(|decision| decision.scope >= scope);
+        check_not_counted(view, &self.id, counted.map(|decision| decision.actor.as_str()))?;
         approval.decisions.retain(|decision| decision.actor != *actor);
         approval.decisions.push(decision(view, self.scope, true));
         let given = Event::ApprovalGiven {
@@ -137,7 +128,7 @@ impl Handler for RejectStaged {
         if approval.requester() == actor {
             approval.detail = format!("taken back by {actor}");
         } else {
-            check_scope(view, &approval, self.scope)?;
+            check_scope(view, approval.approvers, self.scope)?;
             let said = !view.origin.reason.is_empty();
             let why = said.then_some(()).ok_or_else(|| {
                 let why = "say why, for whoever asked";
@@ -175,40 +166,6 @@ impl Handler for EndStaged {
             effects.ended(approval, state)
         }))
     }
-}
-
-/// Refuses an approver who may be the same person as the requester, or as an earlier approver.
-///
-/// A certificate that no binding gives a subject goes by its own name, `spiffe://…`. Two of them have different names, and
-/// so have two subjects; a certificate's name and a subject say nothing of each other.
-fn are_told_apart(view: &View<'_>, approval: &Approval) -> Result<(), Rejection> {
-    let is_certificate = |name: &str| name.starts_with("spiffe://");
-    let actor = view.origin.actor.as_str();
-    let agreed = approval.decisions.iter().filter(|decision| decision.agrees);
-    let others = agreed.map(|decision| decision.actor.as_str());
-    let mut others = std::iter::once(approval.requester()).chain(others);
-    let unclear = others.find(|other| is_certificate(other) != is_certificate(actor));
-    let unclear = unclear.filter(|_| view.mesh.feature_level() >= 3);
-    let measured = unclear.unwrap_or("another person");
-    view.check(
-        check::APPROVER_TOLD_APART,
-        measured,
-        "another person",
-        unclear.is_none(),
-        || {
-            let other = unclear.unwrap_or_default();
-            let (certificate, subject) = if is_certificate(actor) {
-                (actor, other)
-            } else {
-                (other, actor)
-            };
-            Rejection::ApproverAmbiguous {
-                approval: approval.id.clone(),
-                certificate: certificate.to_owned(),
-                subject: subject.to_owned(),
-            }
-        },
-    )
 }
 
 impl Effects {
@@ -267,13 +224,6 @@ fn fresh<T>(view: &View<'_>, planned: Result<T, Rejection>) -> Result<T, Rejecti
     let checked = planned.as_ref().map(drop).map_err(Clone::clone);
     view.check_form(check::APPROVAL_FRESH, checked)?;
     planned
-}
-
-fn check_scope(view: &View<'_>, approval: &Approval, held: Scope) -> Result<(), Rejection> {
-    let (needed, approvers) = (approval.approvers.scope(), approval.approvers);
-    view.check(check::APPROVER_MAY, held.word(), needed.word(), held >= needed, || {
-        Rejection::ScopeMissing { needed, approvers }
-    })
 }
 
 fn decision(view: &View<'_>, scope: Scope, agrees: bool) -> Decision {

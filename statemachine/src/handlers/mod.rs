@@ -3,6 +3,7 @@
 mod advance_drain;
 mod advance_drain_peers;
 mod apply_cluster;
+mod approver;
 mod cancel_operation;
 mod change_nodes;
 mod checkpoint_audit;
@@ -22,6 +23,7 @@ mod namespaces;
 mod observe_peers;
 mod patch_peer;
 mod place_copies;
+mod plans;
 mod promote_cluster;
 mod record_backup;
 mod record_change;
@@ -58,6 +60,10 @@ pub use self::{
     observe_peers::{OBSERVED_MAX, ObservePeers},
     patch_peer::{PatchPeer, PatchPeerSpec},
     place_copies::{COPIES_BATCH_MAX, PlaceCopies},
+    plans::{
+        AdvancePlan, ApprovePlan, CancelPlan, CreateNamespaceWithRebalance, CreatePlan, ExpirePlans, PLANS_KEPT,
+        PLANS_PENDING_MAX, PausePlan, RejectPlan, ResumePlan, RollbackPlan, SetRebalancePolicy, SetRebalancer,
+    },
     promote_cluster::PromoteCluster,
     record_backup::RecordBackup,
     record_change::{NodeAction, RecordChange},

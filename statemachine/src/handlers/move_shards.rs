@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::{peer, room, shard, with_progress};
+use super::{peer, plans::settle_move, room, shard, with_progress};
 use crate::{
     Effects, Event, Handler, OperationId, PeerId, Record, Rejection, Revision, Rule, View, check,
     plan::{
@@ -227,6 +227,17 @@ impl Handler for EndMoveStep {
         if let Some((peer, token)) = &self.by {
             comes_from(view, before, moving, peer, *token)?;
         }
+        let effects = self.effects(view, before, moving).ok_or_else(over)?;
+        Ok(match moving.cause {
+            Cause::Balanced => settle_move(view, self, effects),
+            Cause::Placed | Cause::Asked | Cause::Drained | Cause::Died => effects,
+        })
+    }
+}
+
+impl EndMoveStep {
+    /// Returns the change of the shard; none if the step cannot end in this way.
+    fn effects(&self, view: &View<'_>, before: &Shard, moving: &Move) -> Option<Effects> {
         match (self.end, moving.step, moving.hand_off) {
             (StepEnd::Acknowledged, MoveStep::Preparing, hand_off) if waits_for_source(view, before, hand_off) => {
                 let after = Shard {
@@ -237,30 +248,34 @@ impl Handler for EndMoveStep {
                     }),
                     ..before.clone()
                 };
-                Ok(Effects::default()
-                    .put(Record::Shard(after.into()))
-                    .event(Event::ShardMoveAdvanced {
-                        shard: self.id.clone(),
-                        step: MoveStep::Stopping,
-                    }))
+                Some(
+                    Effects::default()
+                        .put(Record::Shard(after.into()))
+                        .event(Event::ShardMoveAdvanced {
+                            shard: self.id.clone(),
+                            step: MoveStep::Stopping,
+                        }),
+                )
             }
             (StepEnd::Acknowledged, MoveStep::Preparing, _)
             | (StepEnd::Acknowledged | StepEnd::LeaseOver, MoveStep::Stopping, _) => {
-                Ok(with_progress(view, switched(before, moving)))
+                Some(with_progress(view, switched(before, moving)))
             }
-            (StepEnd::LeaseOver, MoveStep::Preparing, _) => Err(over()),
+            (StepEnd::LeaseOver, MoveStep::Preparing, _) => None,
             (StepEnd::Cancelled | StepEnd::TimedOut, MoveStep::Preparing | MoveStep::Stopping, _) => {
                 let after = Shard {
                     status: ShardStatus::Active,
                     moving: None,
                     ..before.clone()
                 };
-                Ok(Effects::default()
-                    .put(Record::Shard(after.into()))
-                    .event(Event::ShardMoveGivenUp {
-                        shard: self.id.clone(),
-                        to: moving.to.clone(),
-                    }))
+                Some(
+                    Effects::default()
+                        .put(Record::Shard(after.into()))
+                        .event(Event::ShardMoveGivenUp {
+                            shard: self.id.clone(),
+                            to: moving.to.clone(),
+                        }),
+                )
             }
         }
     }
@@ -311,7 +326,13 @@ fn switched(before: &Shard, moving: &Move) -> Effects {
 
 /// What begins a move, at the first step that somebody has to be waited for: a peer that was never heard of is not there to
 /// get ready or to stop, and one that is dead has stopped.
-fn begin(view: &View<'_>, before: &Shard, to: &PeerId, cause: Cause, operation: Option<&OperationId>) -> Effects {
+pub(super) fn begin(
+    view: &View<'_>,
+    before: &Shard,
+    to: &PeerId,
+    cause: Cause,
+    operation: Option<&OperationId>,
+) -> Effects {
     let namespace = view.mesh.namespace(&before.id.namespace);
     let hand_off = namespace.map_or(HandOff::Exclusive, |namespace| namespace.spec.policy.hand_off);
     let step = match (is_there(view, to), waits_for_source(view, before, hand_off)) {

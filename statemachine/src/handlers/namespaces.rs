@@ -5,9 +5,10 @@ use serde::{Deserialize, Serialize};
 use super::{check_operations_limit, drain_peer::make_room, namespace, room};
 use crate::{
     Effects, Event, Handler, NamespaceId, OperationId, Record, Rejection, Rule, View, check,
+    rebalance::policy::check_namespace,
     record::{
         Kind, Meta, Namespace, NamespacePhase, NamespacePolicy, NamespaceSpec, Operation, OperationKind,
-        OperationState, Phase, ShardStatus, Step, Terms,
+        OperationState, Phase, RebalancePolicy, ShardStatus, Step, Terms,
     },
 };
 
@@ -63,6 +64,13 @@ impl Handler for CreateNamespace {
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
         view.check_form(check::FORM, self.spec.check(view.mesh.feature_level()))?;
+        self.create(view, RebalancePolicy::default())
+    }
+}
+
+impl CreateNamespace {
+    /// Makes the namespace. The caller has checked the form of its fields.
+    pub(super) fn create(&self, view: &View<'_>, rebalance: RebalancePolicy) -> Result<Effects, Rejection> {
         let taken = view.mesh.namespace(&self.id).map(|there| Rejection::AlreadyExists {
             kind: "namespace".to_owned(),
             id: self.id.to_string(),
@@ -92,6 +100,7 @@ impl Handler for CreateNamespace {
             target: None,
             ticket: view.origin.ticket.clone(),
             meta: Meta::default(),
+            rebalance,
         };
         Ok(effects
             .put(Record::Namespace(namespace.into()))
@@ -117,24 +126,33 @@ impl Handler for SetNamespacePolicy {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        let before = namespace(view, &self.id)?;
-        let spec = NamespaceSpec {
-            policy: self.policy,
-            ..before.spec.clone()
-        };
-        view.check_form(check::FORM, spec.check(view.mesh.feature_level()))?;
-        if spec == before.spec {
-            return Ok(Effects::unchanged());
-        }
-        let after = Namespace {
-            spec,
-            ticket: view.origin.ticket.clone(),
-            ..before.clone()
-        };
-        Ok(Effects::default()
-            .put(Record::Namespace(after.into()))
-            .event(Event::NamespaceChanged(self.id.clone())))
+        set_policy(view, &self.id, Some(self.policy), None)
     }
+}
+
+/// Replaces a namespace's policy. Its rules for the rebalancer stay unless new ones are given.
+pub(super) fn set_policy(
+    view: &View<'_>,
+    id: &NamespaceId,
+    policy: Option<NamespacePolicy>,
+    rebalance: Option<&RebalancePolicy>,
+) -> Result<Effects, Rejection> {
+    let before = namespace(view, id)?;
+    let mut after = before.clone();
+    after.spec.policy = policy.unwrap_or(before.spec.policy);
+    let mut checked = after.spec.check(view.mesh.feature_level());
+    if let Some(rebalance) = rebalance.filter(|rebalance| **rebalance != before.rebalance) {
+        checked = checked.and_then(|()| check_namespace(view.mesh.settings(), rebalance, before.spec.replicas));
+        after.rebalance = rebalance.clone();
+    }
+    view.check_form(check::FORM, checked)?;
+    if after == *before {
+        return Ok(Effects::unchanged());
+    }
+    after.ticket = view.origin.ticket.clone();
+    Ok(Effects::default()
+        .put(Record::Namespace(after.into()))
+        .event(Event::NamespaceChanged(id.clone())))
 }
 
 impl Handler for DeleteNamespace {

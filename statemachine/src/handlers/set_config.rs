@@ -4,7 +4,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Effects, Event, Handler, MeshState, Record, Rejection, Revision, Rule, View, check, protection,
-    record::{Approvers, Config, DEFINITIONS, Definition, Kind, Meta, Overrides, stored_definition},
+    rebalance::policy,
+    record::{
+        Approvers, Config, DEFINITIONS, Definition, EXTRA_WEIGHT, EXTRA_WEIGHTS_MAX, Kind, Meta, Overrides, Settings,
+        stored_definition, weighted_scorer,
+    },
 };
 
 /// Sets settings, and returns others to their defaults. Those that are not named stay. Names are those that settings are
@@ -105,9 +109,24 @@ fn before(mesh: &MeshState) -> &Overrides {
     mesh.config().map_or(&NOTHING, |config| &config.overrides)
 }
 
+/// Returns the definition of a stored name, which may be the weight of a third-party scorer.
+fn definition_of(name: &str) -> Option<&'static Definition> {
+    stored_definition(name).or_else(|| weighted_scorer(name).map(|_| &EXTRA_WEIGHT))
+}
+
+/// Checks the `rebalance.*` settings together. Below feature level 3 they have their defaults, which pass.
+fn check_rebalance(mesh: &MeshState, settings: &Settings) -> Result<(), Rejection> {
+    let weights = settings.extra_weights.values().filter(|weight| **weight > 0).count();
+    if weights > EXTRA_WEIGHTS_MAX {
+        let why = format!("{weights} weights of third-party scorers are over the limit of {EXTRA_WEIGHTS_MAX}");
+        return Err(Rejection::invalid("settings", why));
+    }
+    policy::check_settings(mesh, settings)
+}
+
 /// The setting, or the refusal that says there is none. One of a later feature level is not there yet.
 fn known(name: &str, mesh: &MeshState) -> Result<&'static Definition, Rejection> {
-    let found = stored_definition(name).filter(|definition| definition.level <= mesh.feature_level());
+    let found = definition_of(name).filter(|definition| definition.level <= mesh.feature_level());
     found.ok_or_else(|| {
         let shown: String = name.chars().take(80).flat_map(char::escape_default).collect();
         Rejection::invalid("settings", format!("there is no setting `{shown}`"))
@@ -126,8 +145,9 @@ fn put(
         // Stored settings stay, even if another release set them and this one does not know them.
         let stays = |name: &str, value| mesh.feature_level() >= UNKNOWN_LEVEL && before.get(name) == Some(value);
         for (name, value) in overrides.iter().filter(|(name, value)| !stays(name, value)) {
-            known(name, mesh)?.check(*value)?;
+            known(name, mesh)?.check_named(name, *value)?;
         }
+        check_rebalance(mesh, &Settings::of(&overrides))?;
         Ok(overrides)
     });
     view.check_form(
@@ -135,14 +155,18 @@ fn put(
         checked.as_ref().map(|_| ()).map_err(Clone::clone),
     )?;
     let mut overrides = checked?;
-    overrides.retain(|name, value| stored_definition(name).is_none_or(|definition| definition.default != *value));
+    overrides.retain(|name, value| definition_of(name).is_none_or(|definition| definition.default != *value));
     if overrides == *before {
         return Ok(Effects::unchanged());
     }
     let differs = |name: &str| before.get(name) != overrides.get(name);
     let known = DEFINITIONS.iter().map(Definition::stored);
     let mut names: Vec<String> = known.filter(|name| differs(name)).map(str::to_owned).collect();
-    let unknown = before.keys().filter(|name| stored_definition(name).is_none());
+    let added = overrides.keys().filter(|name| !before.contains_key(*name));
+    let unknown = before
+        .keys()
+        .chain(added)
+        .filter(|name| stored_definition(name).is_none());
     names.extend(unknown.filter(|name| differs(name)).cloned());
     let after = Config {
         overrides,

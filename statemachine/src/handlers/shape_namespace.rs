@@ -89,6 +89,7 @@ impl ShapeNamespace {
                 moving: None,
                 ticket: view.origin.ticket.clone(),
                 meta: Meta::default(),
+                balanced_ms: None,
             };
             Record::Shard(shard.into())
         });

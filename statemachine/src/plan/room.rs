@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use crate::{
     MeshState, NamespaceId, PeerId, Rule, check,
-    record::{Cause, Shard, ShardId},
+    record::{Cause, Guardrail, GuardrailRule, Shard, ShardId},
 };
 
 /// A move that could begin: which shard, its epoch, where to, and why.
@@ -97,6 +97,27 @@ impl Running {
     #[must_use]
     pub fn has_room(&self, mesh: &MeshState, peer: &PeerId) -> bool {
         self.of_peer(peer) < mesh.settings().moves_per_peer_max
+    }
+
+    /// Returns the first limit that keeps a shard from beginning to move to a peer, if any.
+    #[must_use]
+    pub fn limit_reached(&self, mesh: &MeshState, shard: &Shard, to: &PeerId) -> Option<Guardrail> {
+        let (settings, namespace) = (mesh.settings(), &shard.id.namespace);
+        let (now, limit) = self.of_namespace(mesh, namespace);
+        let shared = [
+            Guardrail::new(GuardrailRule::Moves, self.all, settings.moves_max),
+            Guardrail::new(GuardrailRule::NamespaceMoves, now, limit).in_namespace(namespace),
+        ];
+        let peers = shard.owner.iter().chain([to]).map(|peer| {
+            Guardrail::new(
+                GuardrailRule::PeerMoves,
+                self.of_peer(peer),
+                settings.moves_per_peer_max,
+            )
+            .for_peer(peer)
+        });
+        let mut limits = shared.into_iter().chain(peers);
+        limits.find(|guardrail| guardrail.measured >= guardrail.limit)
     }
 
     fn of_peer(&self, peer: &PeerId) -> u64 {

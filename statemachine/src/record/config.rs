@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Approvers, Meta};
+use super::{Approvers, Meta, RebalanceMode, weighted_scorer};
 use crate::{Rejection, Revision};
 
 /// What a setting is counted in.
@@ -22,6 +22,10 @@ pub enum Unit {
     Percent,
     /// One of a few words, by its place among [`Unit::choices`].
     Approvers,
+    /// Thousandths of a whole.
+    Permille,
+    /// A [`RebalanceMode`], by its place among [`Unit::choices`].
+    Mode,
 }
 
 impl Unit {
@@ -32,7 +36,8 @@ impl Unit {
             Self::Count => "count",
             Self::Milliseconds => "ms",
             Self::Percent => "percent",
-            Self::Approvers => "choice",
+            Self::Permille => "permille",
+            Self::Approvers | Self::Mode => "choice",
         }
     }
 
@@ -40,7 +45,8 @@ impl Unit {
     #[must_use]
     pub const fn choices(self) -> &'static [&'static str] {
         match self {
-            Self::Count | Self::Milliseconds | Self::Percent => &[],
+            Self::Count | Self::Milliseconds | Self::Percent | Self::Permille => &[],
+            Self::Mode => &RebalanceMode::WORDS,
             Self::Approvers => &Approvers::WORDS,
         }
     }
@@ -76,11 +82,13 @@ macro_rules! settings {
             /// Stored by another release, and not known to this one. They have no effect but that of
             /// [`Settings::approvers`].
             pub unknown: Overrides,
+            /// The weights of third-party scorers, by the full name of their setting.
+            pub extra_weights: Overrides,
         }
 
         impl Default for Settings {
             fn default() -> Self {
-                Self { $($($field: $default,)*)* unknown: Overrides::new() }
+                Self { $($($field: $default,)*)* unknown: Overrides::new(), extra_weights: Overrides::new() }
             }
         }
 
@@ -104,7 +112,7 @@ macro_rules! settings {
                 let all = DEFINITIONS.iter().zip([$($(self.$field,)*)*]);
                 let changed = all.filter(|(definition, value)| *value != definition.default);
                 let changed = changed.map(|(definition, value)| (definition.stored().to_owned(), value));
-                changed.chain(self.unknown.clone()).collect()
+                changed.chain(self.unknown.clone()).chain(self.extra_weights.clone()).collect()
             }
 
             /// The value of a setting, by name.
@@ -119,6 +127,7 @@ macro_rules! settings {
             fn set(&mut self, name: &str, value: u64) {
                 match stored_definition(name).map(|definition| definition.name) {
                     $($(Some($name) => self.$field = value,)*)*
+                    _ if weighted_scorer(name).is_some() => drop(self.extra_weights.insert(name.to_owned(), value)),
                     _ => drop(self.unknown.insert(name.to_owned(), value)),
                 }
             }
@@ -230,6 +239,44 @@ settings! {
             "Who has to agree to taking a node out for good.";
         approve_alarms_disarm: "approvals.alarms.disarm", Approvers, 0 in 0..=3,
             "Who has to agree to taking a node's alarm down.";
+        approve_rebalance_execute: "approvals.rebalance.execute", Approvers, 0 in 0..=3,
+            "The approvers of a rebalance plan, beside its requester.";
+        rebalance_mode: "rebalance.mode", Mode, 1 in 0..=2,
+            "Plans for load: off makes none, propose waits for an operator, auto starts them.";
+        rebalance_newcomers: "rebalance.newcomers", Mode, 2 in 0..=2,
+            "Plans that fill new and returned peers: off, propose or auto.";
+        rebalance_trigger_percent: "rebalance.trigger", Percent, 20 in 5..=100,
+            "The distance from its fair share at which a peer's hold time starts; above `rebalance.band`.";
+        rebalance_band_percent: "rebalance.band", Percent, 10 in 2..=50,
+            "The distance from its fair share within which a peer is balanced.";
+        rebalance_hold_ms: "rebalance.hold", Milliseconds, 600_000 in 30_000..=86_400_000,
+            "The time that a peer stays beyond the trigger before a plan is made for it.";
+        rebalance_urgent_percent: "rebalance.urgent", Percent, 100 in 20..=1_000,
+            "The excess over its fair share at which a peer's hold time is only 30 seconds.";
+        rebalance_gain_permille: "rebalance.gain", Permille, 5 in 0..=100,
+            "The least improvement that justifies a move, as a part of the source's share.";
+        rebalance_plan_moves: "rebalance.plan_moves", Count, 200 in 1..=5_000,
+            "The most moves of one plan.";
+        rebalance_rest_ms: "rebalance.rest", Milliseconds, 600_000 in 0..=86_400_000,
+            "The pause between the end of a plan and the next automatic plan for load.";
+        rebalance_plan_ttl_ms: "rebalance.plan_ttl", Milliseconds, 1_800_000 in 60_000..=604_800_000,
+            "The time after which a pending plan goes stale.";
+        rebalance_incident_rest_ms: "rebalance.incident_rest", Milliseconds, 300_000 in 0..=86_400_000,
+            "The pause between the end of an incident and the next automatic plan for load.";
+        rebalance_ramp_ms: "rebalance.ramp", Milliseconds, 60_000 in 0..=86_400_000,
+            "The time over which the share of a new or returned peer grows from zero to full.";
+        rebalance_count_max_percent: "rebalance.count_max", Percent, 150 in 110..=1_000,
+            "The most shards that a plan gives a peer, relative to its fair number of shards.";
+        rebalance_weight_count: "rebalance.weight.count", Count, 0 in 0..=1_000,
+            "The weight of the number of shards in a peer's load.";
+        rebalance_weight_load: "rebalance.weight.load", Count, 100 in 0..=1_000,
+            "The weight of the load that peers report.";
+        rebalance_weight_backlog: "rebalance.weight.backlog", Count, 0 in 0..=1_000,
+            "The weight of the telemetry `backlog` in a peer's load.";
+        rebalance_weight_latency: "rebalance.weight.latency", Count, 100 in 0..=1_000,
+            "The weight with which a high `latency_p99_us` lowers a peer's share.";
+        rebalance_weight_errors: "rebalance.weight.errors", Count, 100 in 0..=1_000,
+            "The weight with which a high `errors_permille` lowers a peer's share.";
     }
 }
 
@@ -288,11 +335,16 @@ impl Definition {
     /// # Errors
     /// [`Rejection::InvalidArgument`] naming the setting and its range.
     pub fn check(&self, value: u64) -> Result<(), Rejection> {
+        self.check_named(self.stored(), value)
+    }
+
+    /// Checks a value against the range. The refusal calls the setting `name`.
+    pub(crate) fn check_named(&self, name: &str, value: u64) -> Result<(), Rejection> {
         if (self.min..=self.max).contains(&value) {
             return Ok(());
         }
         // Rejections are stored: every release says the same.
-        let (name, min, max, unit) = (self.stored(), self.min, self.max, self.unit.word());
+        let (min, max, unit) = (self.min, self.max, self.unit.word());
         let why = match self.unit.choices() {
             [] => format!("`{name}` takes {min} to {max} ({unit}), not {value}"),
             words => format!("`{name}` takes {}, not {value}", words.join(", ")),

@@ -6,12 +6,18 @@ mod certificate;
 mod checkpoint;
 mod cluster;
 mod config;
+mod guardrail;
 mod mesh;
 mod namespace;
 mod operation;
 mod peer;
+mod plan;
+mod plan_body;
+mod rebalance_policy;
+mod rebalancer;
 mod session;
 mod shard;
+mod weights;
 
 use std::sync::Arc;
 
@@ -27,14 +33,23 @@ pub use self::{
         Config, DEFINITIONS, Definition, FORMER_NAMES, Overrides, Settings, Unit as SettingUnit, definition,
         stored_definition,
     },
+    guardrail::{Guardrail, GuardrailRule, duration_text},
     mesh::Mesh,
     namespace::{HandOff, Namespace, NamespacePhase, NamespacePolicy, NamespaceSpec, StrategyKind, Target},
     operation::{
         Deadline, Operation, OperationKind, OperationState, Phase, Selected, SelectedState, Selection, Step, Terms,
     },
     peer::{ATTRIBUTES_MAX, Health, Peer, PeerSpec, PeerStatus, WEIGHT_DEFAULT, check_attribute_key, check_attributes},
+    plan::{
+        Execution, MoveFailure, MoveState, Plan, PlanApproval, PlanEnd, PlanProgress, PlanPurpose, PlanState, PlanVerb,
+        SkipReason, Staleness,
+    },
+    plan_body::{LoadUnit, MoveReason, PeerShare, PlanBody, PlanBodyRecord, PlannedMove},
+    rebalance_policy::{RebalanceMode, RebalancePolicy},
+    rebalancer::{Findings, Newcomer, Outlier, Rebalancer, RebalancerState},
     session::{Held, Session},
     shard::{Cause, FencingToken, Move, MoveStep, Shard, ShardId, ShardStatus},
+    weights::{EXTRA_WEIGHT, EXTRA_WEIGHTS_MAX, weighted_scorer},
 };
 use crate::{
     Etag, Position,
@@ -90,6 +105,12 @@ pub enum Kind {
     Namespace = 10,
     /// A shard of a namespace.
     Shard = 11,
+    /// The head of a rebalance plan.
+    Plan = 12,
+    /// The moves of a rebalance plan.
+    PlanBody = 13,
+    /// The state of the rebalancer's controller.
+    Rebalancer = 14,
 }
 
 impl Kind {
@@ -108,6 +129,9 @@ impl Kind {
             Self::Session => "session",
             Self::Namespace => "namespace",
             Self::Shard => "shard",
+            Self::Plan => "rebalance-plan",
+            Self::PlanBody => "rebalance-plan-body",
+            Self::Rebalancer => "rebalancer",
         }
     }
 }
@@ -140,6 +164,12 @@ pub enum Record {
     Namespace(Arc<Namespace>),
     /// A shard of a namespace.
     Shard(Arc<Shard>),
+    /// The head of a rebalance plan.
+    Plan(Arc<Plan>),
+    /// The moves of a rebalance plan.
+    PlanBody(Arc<PlanBodyRecord>),
+    /// The state of the rebalancer's controller.
+    Rebalancer(Arc<Rebalancer>),
 }
 
 /// How records are encoded. The order is part of the encoding: add at the end, remove nothing.
@@ -170,6 +200,16 @@ enum Stored {
     Shard(Arc<Shard>),
     /// Level 2: a peer with [`Peer::status_reason`], which may be empty, and [`Peer::health_since_ms`].
     PeerObserved(Arc<Peer>, String, u64),
+    /// Level 3.
+    Plan(Arc<Plan>),
+    /// Level 3.
+    PlanBody(Arc<PlanBodyRecord>),
+    /// Level 3.
+    Rebalancer(Arc<Rebalancer>),
+    /// Level 3: a namespace with [`Namespace::rebalance`].
+    NamespaceWithRebalance(Arc<Namespace>, RebalancePolicy),
+    /// Level 3: a shard with [`Shard::balanced_ms`].
+    ShardBalanced(Arc<Shard>, u64),
 }
 
 impl From<Record> for Stored {
@@ -196,8 +236,18 @@ impl From<Record> for Stored {
             Record::Certificate(record) => Self::Certificate(record),
             Record::Approval(record) => Self::Approval(record),
             Record::Session(record) => Self::Session(record),
+            Record::Namespace(record) if record.rebalance != RebalancePolicy::default() => {
+                let policy = record.rebalance.clone();
+                Self::NamespaceWithRebalance(record, policy)
+            }
             Record::Namespace(record) => Self::Namespace(record),
-            Record::Shard(record) => Self::Shard(record),
+            Record::Shard(record) => match record.balanced_ms {
+                Some(balanced_ms) => Self::ShardBalanced(record, balanced_ms),
+                None => Self::Shard(record),
+            },
+            Record::Plan(record) => Self::Plan(record),
+            Record::PlanBody(record) => Self::PlanBody(record),
+            Record::Rebalancer(record) => Self::Rebalancer(record),
         }
     }
 }
@@ -229,6 +279,20 @@ impl TryFrom<Stored> for Record {
             Stored::Session(record) => Self::Session(record),
             Stored::Namespace(record) => Self::Namespace(record),
             Stored::Shard(record) => Self::Shard(record),
+            Stored::Plan(record) => Self::Plan(record),
+            Stored::PlanBody(record) => Self::PlanBody(record),
+            Stored::Rebalancer(record) => Self::Rebalancer(record),
+            Stored::NamespaceWithRebalance(_, policy) if policy == RebalancePolicy::default() => {
+                return Err("a namespace with its own rebalance policy has the default one");
+            }
+            Stored::NamespaceWithRebalance(mut record, policy) => {
+                Arc::make_mut(&mut record).rebalance = policy;
+                Self::Namespace(record)
+            }
+            Stored::ShardBalanced(mut record, balanced_ms) => {
+                Arc::make_mut(&mut record).balanced_ms = Some(balanced_ms);
+                Self::Shard(record)
+            }
             Stored::OperationWithTerms(_, terms) if terms == Terms::default() => {
                 return Err("an operation with terms has none");
             }
@@ -256,6 +320,9 @@ impl Record {
             Self::Session(_) => Kind::Session,
             Self::Namespace(_) => Kind::Namespace,
             Self::Shard(_) => Kind::Shard,
+            Self::Plan(_) => Kind::Plan,
+            Self::PlanBody(_) => Kind::PlanBody,
+            Self::Rebalancer(_) => Kind::Rebalancer,
         }
     }
 
@@ -274,6 +341,9 @@ impl Record {
             Self::Session(session) => session.id.to_string(),
             Self::Namespace(namespace) => namespace.id.to_string(),
             Self::Shard(shard) => shard.id.to_string(),
+            Self::Plan(plan) => plan.id.to_string(),
+            Self::PlanBody(body) => body.id.to_string(),
+            Self::Rebalancer(_) => Rebalancer::ID.to_owned(),
         }
     }
 
@@ -292,6 +362,9 @@ impl Record {
             Self::Session(record) => &record.meta,
             Self::Namespace(record) => &record.meta,
             Self::Shard(record) => &record.meta,
+            Self::Plan(record) => &record.meta,
+            Self::PlanBody(record) => &record.meta,
+            Self::Rebalancer(record) => &record.meta,
         }
     }
 
@@ -308,6 +381,9 @@ impl Record {
             Self::Session(record) => Arc::make_mut(record).meta = meta,
             Self::Namespace(record) => Arc::make_mut(record).meta = meta,
             Self::Shard(record) => Arc::make_mut(record).meta = meta,
+            Self::Plan(record) => Arc::make_mut(record).meta = meta,
+            Self::PlanBody(record) => Arc::make_mut(record).meta = meta,
+            Self::Rebalancer(record) => Arc::make_mut(record).meta = meta,
         }
     }
 

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Meta, peer::check_word};
+use super::{Meta, RebalancePolicy, peer::check_word};
 use crate::{
     NamespaceId, OperationId, PeerId, Rejection, rejection::check_range, selector::Selector, strategy::SHARDS_MAX,
 };
@@ -158,6 +158,9 @@ pub struct Namespace {
     pub ticket: String,
     /// Changes of the record.
     pub meta: Meta,
+    /// Its own rules for the rebalancer. Since feature level 3.
+    #[serde(skip)]
+    pub rebalance: RebalancePolicy,
 }
 
 /// Where the shards of a namespace are to go.

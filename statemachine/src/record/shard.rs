@@ -101,6 +101,8 @@ pub enum Cause {
     Drained,
     /// Its owner is dead or gone.
     Died,
+    /// A rebalance plan moves it. Since feature level 3.
+    Balanced,
 }
 
 impl Cause {
@@ -112,6 +114,7 @@ impl Cause {
             Self::Asked => "asked",
             Self::Drained => "drained",
             Self::Died => "died",
+            Self::Balanced => "balanced",
         }
     }
 }
@@ -159,6 +162,9 @@ pub struct Shard {
     pub ticket: String,
     /// Changes of the record.
     pub meta: Meta,
+    /// Mesh time at which a plan for load, or a rollback, last moved it: the start of its cooldown. Since feature level 3.
+    #[serde(skip)]
+    pub balanced_ms: Option<u64>,
 }
 
 /// The right to serve a shard: greater than every one before it, also after a failover.

@@ -27,7 +27,10 @@ macro_rules! approvals {
                 3.. => format!("request `{approval}` is your own: another person has to approve it"),
                 ..3 => format!("request `{approval}` is your own: somebody else has to agree to it"),
             },
-            hint: format!("`mesh approvals reject {approval}` takes it back; to have it done, ask another person"),
+            hint: format!(
+                "`{} reject {approval}` takes it back; to have it done, ask another person",
+                approval.commands()
+            ),
             measure: ("the requester", "somebody else"),
         }
 
@@ -40,7 +43,7 @@ macro_rules! approvals {
         } => {
             code: "approval_given",
             detail: format!("`{actor}` has agreed to request `{approval}` already; it waits for another person"),
-            hint: format!("`mesh approvals get {approval}` shows who decided what"),
+            hint: format!("`{} get {approval}` shows who decided what", approval.commands()),
             measure: (format!("{actor} has agreed"), "another person"),
         }
 

@@ -28,6 +28,7 @@ macro_rules! general {
             detail: format!("there is no {kind} `{id}`"),
             hint: match kind.as_str() {
                 "operation" => "`mesh operations list` shows what there is".to_owned(),
+                "rebalance-plan" => "`mesh shards rebalance list` shows the plans that are kept".to_owned(),
                 _ => format!("`mesh {kind}s list` shows what there is"),
             },
             measure: ("absent", "present"),
@@ -128,7 +129,10 @@ macro_rules! general {
             code: "resource_exhausted",
             retryable: true,
             detail: format!("{what}: {measured} of at most {limit} are in use"),
-            hint: "remove what is not needed, wait, or have the limit raised",
+            hint: match what.as_str() {
+                "pending rebalance plans" => "reject or cancel one of those in `mesh shards rebalance list`",
+                _ => "remove what is not needed, wait, or have the limit raised",
+            },
             measure: (measured, limit),
         }
     } };

@@ -23,5 +23,72 @@ macro_rules! level_3 {
             ),
             measure: ("maybe one person", "two persons"),
         }
+
+        /// The plan no longer fits the mesh.
+        PlanStale {
+            /// The plan.
+            plan: PlanId,
+            /// The cause.
+            why: Staleness,
+        } => {
+            code: "plan_stale",
+            detail: format!("cannot approve plan `{plan}`: {}", why.detail()),
+            hint: "make a new plan with `mesh shards rebalance plan`, or repeat the rollback",
+            measure: why.measure(),
+        }
+
+        /// The plan's state does not allow the request.
+        PlanTransition {
+            /// The plan.
+            plan: PlanId,
+            /// Its state.
+            state: PlanState,
+            /// The request.
+            verb: PlanVerb,
+        } => {
+            code: "plan_transition",
+            detail: format!("cannot {} plan `{plan}`: its state is {}", verb.word(), state.word()),
+            hint: match state {
+                PlanState::Pending => format!("start it with `mesh shards rebalance approve {plan}`, or reject it"),
+                PlanState::Executing => format!("wait for it, or stop it with `mesh shards rebalance cancel {plan}`"),
+                PlanState::Completed | PlanState::Failed => {
+                    format!("make a new plan, or undo this one with `mesh shards rebalance rollback {plan}`")
+                }
+                PlanState::Cancelled | PlanState::Rejected | PlanState::Stale => {
+                    "make a new plan with `mesh shards rebalance plan`".to_owned()
+                }
+            },
+            measure: (state.word(), verb.needs()),
+        }
+
+        /// Only one plan executes at a time.
+        PlanRunning {
+            /// The executing plan.
+            plan: PlanId,
+        } => {
+            code: "plan_running",
+            detail: format!("cannot start another plan: plan `{plan}` is executing"),
+            hint: format!("wait for it with `mesh shards rebalance watch {plan}`, or cancel it"),
+            measure: ("1 executing", "0 executing"),
+        }
+
+        /// None of the plan's shards can return.
+        NothingToRollBack {
+            /// The plan.
+            plan: PlanId,
+            /// The first rule that keeps a shard from returning; none if the plan moved nothing.
+            obstacle: Option<Guardrail>,
+        } => {
+            code: "nothing_to_roll_back",
+            detail: match obstacle {
+                Some(obstacle) => format!("cannot roll back plan `{plan}`: no shard can return; {}", obstacle.detail()),
+                None => format!("cannot roll back plan `{plan}`: it moved no shard"),
+            },
+            hint: match obstacle {
+                Some(obstacle) => obstacle.hint(),
+                None => format!("`mesh shards rebalance get {plan}` shows the state of its moves"),
+            },
+            measure: ("0 shards", "at least 1"),
+        }
     } };
 }

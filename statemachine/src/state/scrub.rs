@@ -120,6 +120,9 @@ impl MeshState {
         let records = records.chain(self.approvals.all.values().map(|row| row.shown(Record::Approval)));
         let records = records.chain(self.shards.namespaces.values().map(|row| row.shown(Record::Namespace)));
         let records = records.chain(self.shards.all.values().map(|row| row.shown(Record::Shard)));
+        let records = records.chain(self.plans.heads.values().map(|row| row.shown(Record::Plan)));
+        let records = records.chain(self.plans.bodies.values().map(|row| row.shown(Record::PlanBody)));
+        let records = records.chain(self.plans.rebalancer.iter().map(|row| row.shown(Record::Rebalancer)));
         let records = records.chain(self.sessions.values().map(|row| row.shown(Record::Session)));
         let mut records = records.chain(self.checkpoints.values().map(|row| row.shown(Record::Checkpoint)));
         let go_on = records.try_fold(true, |go_on, (record, hash)| {

@@ -14,7 +14,7 @@ use meshkit_statemachine::{
 
 use crate::world::{World, key, peer_id, register};
 
-fn hex(bytes: &[u8]) -> String {
+pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::new(), |mut text, byte| {
         write!(text, "{byte:02x}").unwrap();
         text
@@ -146,6 +146,7 @@ mod level_2 {
         ExpireDrain, FEATURE_LEVEL, FinalizeUpgrade, Hash, Hold, HoldShard, MeshId, MoveShard, NamespaceId, NodeAction,
         ObservePeers, PatchPeerSpec, PlaceCopies, Placement, RecordChange, RejectStaged, ReshapeNamespace,
         SetNamespacePolicy, ShapeNamespace, StepEnd, UndrainPeer,
+        load::Loads,
         plan::reshape,
         record::{Cause, HandOff, Health, Held, NamespacePolicy, NamespaceSpec, Scope, ShardId, StrategyKind},
     };
@@ -281,8 +282,14 @@ mod level_2 {
             strategy: StrategyKind::Ring,
             ..namespace(transcript).spec
         };
-        let mut target =
-            reshape::target(&transcript.world.state.mesh, &namespace(transcript), &spec, &|| true).unwrap();
+        let mut target = reshape::target(
+            &transcript.world.state.mesh,
+            &namespace(transcript),
+            &spec,
+            &Loads::default(),
+            &|| true,
+        )
+        .unwrap();
         // Written out: where a planner would send them is no matter of encodings, and it may think otherwise one day.
         target.owners = vec![2, 4, 0, 3, 1];
         let moved_permille_max = Some(1_000);

@@ -11,6 +11,7 @@ use meshkit_statemachine::{
 use proptest::prelude::*;
 
 use crate::backup;
+use crate::plans::generator::{self, PlanStep};
 use crate::world::{World, key, peer_id, register};
 
 #[derive(Debug, Clone)]
@@ -50,6 +51,8 @@ enum Step {
     BeginSession(u8),
     /// Ends that of one of them, or all.
     EndSessions(Option<u8>),
+    /// A command of the rebalancer, or one that leads up to it.
+    Plan(PlanStep),
 }
 
 /// Values within range, which make a mesh smaller than what is in it, and one that is out of range.
@@ -119,6 +122,7 @@ fn step() -> impl Strategy<Value = (Step, Option<u8>)> {
         1 => Just(Step::EndStaged),
         2 => (0_u8..40).prop_map(Step::BeginSession),
         1 => proptest::option::of(0_u8..40).prop_map(Step::EndSessions),
+        16 => generator::step().prop_map(Step::Plan),
     ];
     (step, proptest::option::weighted(0.3, 0_u8..6))
 }
@@ -262,6 +266,7 @@ fn command(step: &Step, world: &World) -> Option<Command> {
             id: n.map(|n| Hash([n; 32])),
         }
         .into(),
+        Step::Plan(step) => generator::command(*step, world)?,
         Step::Wait(_) => return None,
     })
 }
@@ -307,7 +312,7 @@ proptest! {
     /// What a dry run shows is what apply looked at: a refusal by a rule is the one check that failed, the last; what is
     /// applied passed all; and no check is made that the command does not say it makes.
     #[test]
-    fn a_refusal_is_the_check_that_failed(steps in prop::collection::vec(step(), 1..40)) {
+    fn a_refusal_is_the_check_that_failed(steps in prop::collection::vec(step(), 1..64)) {
         play(&steps, |before, proposal, _, recorded| {
             let seen = preview(before, proposal);
             let Answer::Recorded(again) = &seen.answer else { panic!("{:?}", seen.answer) };
@@ -340,7 +345,7 @@ proptest! {
     }
 
     #[test]
-    fn dry_run_equals_the_commit_at_that_position(steps in prop::collection::vec(step(), 1..40)) {
+    fn dry_run_equals_the_commit_at_that_position(steps in prop::collection::vec(step(), 1..64)) {
         play(&steps, |before, proposal, _, recorded| {
             let digest = before.mesh.digest();
             let Answer::Recorded(preview) = dry_run(before, proposal) else { panic!() };
@@ -357,7 +362,7 @@ proptest! {
 
     #[test]
     fn a_state_read_back_at_any_point_goes_on_alike(
-        steps in prop::collection::vec(step(), 1..60),
+        steps in prop::collection::vec(step(), 1..96),
         cut in any::<prop::sample::Index>(),
     ) {
         let (world, proposals) = play(&steps, |_, _, _, _| {});
@@ -377,7 +382,7 @@ proptest! {
     }
 
     #[test]
-    fn a_backup_at_any_point_is_the_state(steps in prop::collection::vec(step(), 1..60)) {
+    fn a_backup_at_any_point_is_the_state(steps in prop::collection::vec(step(), 1..96)) {
         let (world, _) = play(&steps, |_, _, _, _| {});
         let checked = backup::check(&backup::save(&world)).unwrap();
         prop_assert_eq!(checked.state.mesh.digest(), world.state.mesh.digest());
@@ -392,7 +397,7 @@ proptest! {
     }
 
     #[test]
-    fn a_retry_equals_one_application(steps in prop::collection::vec(step(), 1..40)) {
+    fn a_retry_equals_one_application(steps in prop::collection::vec(step(), 1..64)) {
         play(&steps, |_, proposal, world, recorded| {
             if proposal.origin.idempotency.is_none() {
                 return;
@@ -410,7 +415,7 @@ proptest! {
     }
 
     #[test]
-    fn changes_rebuild_the_state_in_a_second_cluster(steps in prop::collection::vec(step(), 1..40)) {
+    fn changes_rebuild_the_state_in_a_second_cluster(steps in prop::collection::vec(step(), 1..64)) {
         let (world, _) = play(&steps, |_, _, _, _| {});
         let mut passive = World::default();
         for recorded in units(&world) {
@@ -425,7 +430,7 @@ proptest! {
     }
 
     #[test]
-    fn reverting_units_shows_the_past(steps in prop::collection::vec(step(), 1..40)) {
+    fn reverting_units_shows_the_past(steps in prop::collection::vec(step(), 1..64)) {
         let mut past = vec![World::new().state];
         let (world, _) = play(&steps, |_, _, world, _| past.push(world.state.clone()));
         let mut state = world.state.clone();
@@ -440,6 +445,8 @@ proptest! {
             let approvals = |state: &State| state.mesh.approvals_before(None).cloned().collect::<Vec<_>>();
             prop_assert_eq!(approvals(&state), approvals(was));
             prop_assert_eq!(state.mesh.approvals_pending(), was.mesh.approvals_pending());
+            prop_assert!(state.mesh.plans().eq(was.mesh.plans()));
+            prop_assert_eq!(state.mesh.rebalancer(), was.mesh.rebalancer());
             prop_assert_eq!(state.mesh.config(), was.mesh.config());
             prop_assert_eq!(state.mesh.settings(), was.mesh.settings());
             prop_assert_eq!(state.mesh.floor(), was.mesh.floor());
@@ -467,7 +474,7 @@ proptest! {
     /// There is one active cluster, only the floor's own command moves it and only up, and right below it is a
     /// checkpoint that says what the chain was.
     #[test]
-    fn clusters_and_floor_are_as_they_may_be(steps in prop::collection::vec(step(), 1..60)) {
+    fn clusters_and_floor_are_as_they_may_be(steps in prop::collection::vec(step(), 1..96)) {
         play(&steps, |before, proposal, world, recorded| {
             let mesh = &world.state.mesh;
             let active = mesh.clusters_after(None).filter(|cluster| cluster.state == ClusterPhase::Active);
@@ -489,7 +496,7 @@ proptest! {
     /// Whatever happens, nothing that falls under a rule takes effect but in the commit of its last approval, given by
     /// as many others as the rule asked for.
     #[test]
-    fn nothing_passes_its_rule(steps in prop::collection::vec(step(), 1..60)) {
+    fn nothing_passes_its_rule(steps in prop::collection::vec(step(), 1..96)) {
         play(&steps, |before, proposal, world, recorded| {
             let asked = proposal.command.handler().approvers(&before.mesh);
             if asked != Approvers::None && matches!(recorded.unit.outcome, Outcome::Applied { .. }) {

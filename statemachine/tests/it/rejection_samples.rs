@@ -1,10 +1,11 @@
 //! Samples of every rejection. The tests of `api/server` include this file too.
 
 use statemachine::{
-    ApprovalId, ClusterId, Epoch, Etag, NamespaceId, OperationId, PeerId, Position, Rejection, Revision, TimelineId,
+    ApprovalId, ClusterId, Epoch, Etag, NamespaceId, OperationId, PeerId, PlanId, Position, Rejection, Revision,
+    TimelineId,
     record::{
-        ApprovalState, Approvers, ClusterPhase, FencingToken, MoveStep, NamespacePhase, OperationState, Scope, ShardId,
-        ShardStatus,
+        ApprovalState, Approvers, ClusterPhase, FencingToken, MoveStep, NamespacePhase, OperationState, PlanState,
+        PlanVerb, Scope, ShardId, ShardStatus, Staleness,
     },
 };
 
@@ -25,6 +26,22 @@ pub fn all() -> Vec<Rejection> {
             approval: ApprovalId::at(position),
             certificate: "alice-laptop".to_owned(),
             subject: "alice".to_owned(),
+        },
+        Rejection::PlanStale {
+            plan: PlanId::at(position),
+            why: Staleness::MovesInvalid { invalid: 3, total: 20 },
+        },
+        Rejection::PlanTransition {
+            plan: PlanId::at(position),
+            state: PlanState::Cancelled,
+            verb: PlanVerb::Approve,
+        },
+        Rejection::PlanRunning {
+            plan: PlanId::at(position),
+        },
+        Rejection::NothingToRollBack {
+            plan: PlanId::at(position),
+            obstacle: None,
         },
     ]);
     all

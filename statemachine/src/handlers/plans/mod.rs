@@ -1,0 +1,51 @@
+//! Commands of the rebalancer.
+
+mod advance;
+mod create;
+mod decide;
+mod policy;
+mod set_rebalancer;
+mod steer;
+
+pub(super) use self::advance::settle_move;
+pub use self::{
+    advance::{AdvancePlan, ExpirePlans},
+    create::{CreatePlan, PLANS_KEPT, PLANS_PENDING_MAX, RollbackPlan},
+    decide::{ApprovePlan, RejectPlan},
+    policy::{CreateNamespaceWithRebalance, SetRebalancePolicy},
+    set_rebalancer::SetRebalancer,
+    steer::{CancelPlan, PausePlan, ResumePlan},
+};
+use super::found;
+use crate::{
+    PlanId, Rejection, View, check,
+    record::{Kind, Plan, PlanBody, PlanVerb},
+};
+
+/// Returns a plan whose state allows a verb.
+fn plan_for<'a>(view: &View<'a>, id: &PlanId, verb: PlanVerb) -> Result<(&'a Plan, &'a PlanBody), Rejection> {
+    let both = view.mesh.plan(id).zip(view.mesh.plan_body(id));
+    let (plan, body) = found(view, check::PLAN_EXISTS, both, Kind::Plan.word(), id.as_str())?;
+    let state = plan.state;
+    view.check(
+        check::PLAN_STEP_ALLOWED,
+        state.word(),
+        verb.needs(),
+        verb.accepts(state),
+        || Rejection::PlanTransition {
+            plan: id.clone(),
+            state,
+            verb,
+        },
+    )?;
+    Ok((plan, body))
+}
+
+/// Refuses to start a plan while another one executes.
+fn check_none_executes(view: &View<'_>) -> Result<(), Rejection> {
+    let running = view
+        .mesh
+        .executing_plan()
+        .map(|other| Rejection::PlanRunning { plan: other.id.clone() });
+    view.check_form(check::NO_PLAN_EXECUTES, running.map_or(Ok(()), Err))
+}

@@ -1,0 +1,87 @@
+//! `namespaces.create` and `namespaces.set_policy` with rules for the rebalancer.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    CreateNamespace, Effects, Handler, MeshState, NamespaceId, Rejection, Rule, View, check,
+    handlers::namespaces::set_policy,
+    protection,
+    rebalance::policy::check_namespace,
+    record::{Approvers, Kind, NamespacePolicy, RebalancePolicy},
+};
+
+/// Makes a namespace with its own rules for the rebalancer.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CreateNamespaceWithRebalance {
+    /// The namespace.
+    pub create: CreateNamespace,
+    /// Its rules for the rebalancer.
+    pub rebalance: RebalancePolicy,
+}
+
+/// Replaces a namespace's policy, including its rules for the rebalancer.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetRebalancePolicy {
+    /// The namespace.
+    pub id: NamespaceId,
+    /// The limits of all its moves; none to keep them.
+    pub policy: Option<NamespacePolicy>,
+    /// Its rules for the rebalancer.
+    pub rebalance: RebalancePolicy,
+}
+
+impl Handler for CreateNamespaceWithRebalance {
+    fn action(&self) -> &'static str {
+        "namespaces.create"
+    }
+
+    fn target(&self) -> Option<(Kind, String)> {
+        self.create.target()
+    }
+
+    fn level(&self) -> u32 {
+        3
+    }
+
+    fn rules(&self) -> &'static [&'static Rule] {
+        self.create.rules()
+    }
+
+    fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
+        let checked = check_namespace(view.mesh.settings(), &self.rebalance, self.create.spec.replicas);
+        view.check_form(
+            check::FORM,
+            self.create.spec.check(view.mesh.feature_level()).and(checked),
+        )?;
+        self.create.create(view, self.rebalance.clone())
+    }
+}
+
+impl Handler for SetRebalancePolicy {
+    fn action(&self) -> &'static str {
+        "namespaces.set_policy"
+    }
+
+    fn target(&self) -> Option<(Kind, String)> {
+        Some((Kind::Namespace, self.id.to_string()))
+    }
+
+    fn level(&self) -> u32 {
+        3
+    }
+
+    fn rules(&self) -> &'static [&'static Rule] {
+        &[check::NAMESPACE_EXISTS, check::FORM]
+    }
+
+    /// Weakening the namespace's approval rule needs the approvers of that rule.
+    fn approvers(&self, mesh: &MeshState) -> Approvers {
+        let current = mesh.namespace(&self.id).map(|namespace| namespace.rebalance.approvals);
+        let weakened = current.filter(|current| self.rebalance.approvals < *current);
+        protection::approvers(mesh, self.action()).max(weakened.unwrap_or(Approvers::None))
+    }
+
+    fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
+        set_policy(view, &self.id, self.policy, Some(&self.rebalance))
+    }
+}

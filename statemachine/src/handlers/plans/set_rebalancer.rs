@@ -1,0 +1,72 @@
+//! `rebalance.observe`
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Effects, Handler, Rejection, View,
+    rebalance::lifecycle,
+    record::{Findings, Kind, Rebalancer, RebalancerState},
+    rejection::check_range,
+};
+
+/// Stores the controller's state and findings.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetRebalancer {
+    /// The version of the record that the controller read; 0 if there was none. If it has changed since, nothing happens.
+    pub version: u64,
+    /// The next state. A pending or executing plan overrides it, and only the end of a plan leads to completed or failed.
+    pub state: RebalancerState,
+    /// The findings.
+    pub findings: Findings,
+}
+
+impl Handler for SetRebalancer {
+    fn action(&self) -> &'static str {
+        "rebalance.observe"
+    }
+
+    fn target(&self) -> Option<(Kind, String)> {
+        Some((Kind::Rebalancer, Rebalancer::ID.to_owned()))
+    }
+
+    fn level(&self) -> u32 {
+        3
+    }
+
+    fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
+        let findings = self.findings.clone();
+        for (field, length, limit) in [
+            ("outside", findings.outside.len(), Findings::OUTSIDE_MAX),
+            ("guardrails", findings.guardrails.len(), Findings::GUARDRAILS_MAX),
+            ("newcomers", findings.newcomers.len(), Findings::NEWCOMERS_MAX),
+        ] {
+            check_range(field, length as u64, 0..=limit as u64)?;
+        }
+        let before = view.mesh.rebalancer().cloned().unwrap_or_default();
+        if before.meta.version != self.version {
+            return Ok(Effects::unchanged());
+        }
+        let (state, plan) = match (lifecycle::open_plan(view.mesh, &[]), self.state) {
+            (Some((state, id)), _) => (state, Some(id)),
+            (None, RebalancerState::Steady | RebalancerState::Investigating | RebalancerState::Draining) => {
+                (self.state, None)
+            }
+            (
+                None,
+                RebalancerState::PlanPending
+                | RebalancerState::Executing
+                | RebalancerState::Completed
+                | RebalancerState::Failed,
+            ) => (before.state, before.plan.clone()),
+        };
+        Ok(lifecycle::store_rebalancer(
+            view,
+            Rebalancer {
+                state,
+                plan,
+                findings,
+                ..before
+            },
+        ))
+    }
+}
