@@ -270,6 +270,30 @@ methods! {
     leader heartbeat = Heartbeat("PresenceService", "Heartbeat"): HeartbeatRequest -> HeartbeatResponse;
     /// What the leader has heard of peers, in order of id.
     read list_presence = ListPresence("PresenceService", "ListPresence"): ListPresenceRequest -> ListPresenceResponse;
+    /// Lists the load of shards, as their owners report it to the leader.
+    read list_shard_loads = ListShardLoads("PresenceService", "ListShardLoads"): ListShardLoadsRequest -> ListShardLoadsResponse;
+    /// Lists plans, newest first, without their moves.
+    read list_rebalance_plans = ListRebalancePlans("RebalanceService", "ListRebalancePlans"): ListRebalancePlansRequest -> ListRebalancePlansResponse;
+    /// Returns a plan with its moves.
+    read get_rebalance_plan = GetRebalancePlan("RebalanceService", "GetRebalancePlan"): GetRebalancePlanRequest -> RebalancePlan;
+    /// Makes a plan from the latest load reports. Nothing moves until it is approved.
+    record create_rebalance_plan = CreateRebalancePlan("RebalanceService", "CreateRebalancePlan"): CreateRebalancePlanRequest -> RebalancePlan;
+    /// Approves a pending plan. The last approval that it needs starts it.
+    record approve_rebalance_plan = ApproveRebalancePlan("RebalanceService", "ApproveRebalancePlan"): ApproveRebalancePlanRequest -> RebalancePlan;
+    /// Rejects a pending plan.
+    record reject_rebalance_plan = RejectRebalancePlan("RebalanceService", "RejectRebalancePlan"): RejectRebalancePlanRequest -> RebalancePlan;
+    /// Ends a pending or executing plan. Moves that have begun finish.
+    record cancel_rebalance_plan = CancelRebalancePlan("RebalanceService", "CancelRebalancePlan"): CancelRebalancePlanRequest -> RebalancePlan;
+    /// Keeps an executing plan from beginning more moves.
+    record pause_rebalance_plan = PauseRebalancePlan("RebalanceService", "PauseRebalancePlan"): PauseRebalancePlanRequest -> RebalancePlan;
+    /// Lets a paused plan go on.
+    record resume_rebalance_plan = ResumeRebalancePlan("RebalanceService", "ResumeRebalancePlan"): ResumeRebalancePlanRequest -> RebalancePlan;
+    /// Returns a new, pending plan that moves back the shards that have not moved on since.
+    record rollback_rebalance_plan = RollbackRebalancePlan("RebalanceService", "RollbackRebalancePlan"): RollbackRebalancePlanRequest -> RebalancePlan;
+    /// Returns the controller's state, and the peers outside their band.
+    read get_rebalancer = GetRebalancer("RebalanceService", "GetRebalancer"): GetRebalancerRequest -> Rebalancer;
+    /// Explains why shards move or stay, for the mesh or for one peer.
+    read explain_rebalancer = ExplainRebalancer("RebalanceService", "ExplainRebalancer"): ExplainRebalancerRequest -> RebalancerExplanation;
     /// All settings.
     read get_config = GetConfig("ConfigService", "GetConfig"): GetConfigRequest -> Config;
     /// Sets settings; those that are not named stay.

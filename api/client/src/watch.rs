@@ -266,6 +266,10 @@ watches! {
     WatchNamespaces("WatchNamespaces"): WatchNamespacesRequest -> WatchMessage, part_of;
     /// Shards.
     WatchShards("WatchShards"): WatchShardsRequest -> WatchMessage, part_of;
+    /// Rebalance plans, without their moves.
+    WatchRebalancePlans("WatchRebalancePlans"): WatchRebalancePlansRequest -> WatchMessage, part_of;
+    /// The rebalancer's controller.
+    WatchRebalancer("WatchRebalancer"): WatchRebalancerRequest -> WatchMessage, part_of;
     /// The audit trail.
     WatchAudit("WatchAudit"): WatchAuditRequest -> WatchAuditMessage, part_of_audit;
 }

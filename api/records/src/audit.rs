@@ -6,7 +6,7 @@ use statemachine::{
     record::{Approval, ApprovalState, definition},
 };
 
-use crate::{approval, cluster, config, namespace, operation, peer, shard, time};
+use crate::{approval, cluster, config, namespace, operation, peer, plan_head, rebalancer, shard, time};
 
 /// The highest feature level of the first release.
 const FIRST_RELEASE: u32 = 2;
@@ -124,7 +124,7 @@ fn outcome(unit: &Unit) -> (v1::audit_record::Outcome, String, String) {
                     lines.chain(more).collect::<Vec<_>>().join("; ")
                 }
                 None if changes.is_empty() && events.is_empty() => "unchanged".to_owned(),
-                None => unit.approval().map_or_else(String::new, decided),
+                None => unit.approval().map_or_else(|| rebalance_events(events), decided),
             };
             (v1::audit_record::Outcome::Applied, String::new(), detail)
         }
@@ -144,6 +144,29 @@ fn outcome(unit: &Unit) -> (v1::audit_record::Outcome, String, String) {
             format!("a retry of what revision {of} answered"),
         ),
     }
+}
+
+/// Describes the rebalancer's events of a unit in one line; empty if it has none.
+fn rebalance_events(events: &[Event]) -> String {
+    /// One unit can hold a guardrail hit for each of many peers.
+    const SHOWN_MAX: usize = 5;
+    let mut lines = events.iter().filter_map(|event| match event {
+        Event::PlanCreated(plan) => Some(format!("plan {plan} created")),
+        Event::PlanApproved { plan, actor } => Some(format!("plan {plan} approved by {actor}")),
+        Event::PlanStarted(plan) => Some(format!("plan {plan} started")),
+        Event::PlanPaused(plan) => Some(format!("plan {plan} paused")),
+        Event::PlanResumed(plan) => Some(format!("plan {plan} resumed")),
+        Event::PlanEnded { plan, state } => Some(format!("plan {plan} {}", state.word())),
+        Event::GuardrailHit { guardrail, .. } => {
+            Some(format!("guardrail {}: {}", guardrail.rule.name(), guardrail.detail()))
+        }
+        Event::RebalancerChanged(state) => Some(format!("rebalancer state {}", state.word())),
+        _ => None,
+    });
+    let mut shown: Vec<String> = lines.by_ref().take(SHOWN_MAX).collect();
+    let more = lines.count();
+    shown.extend((more > 0).then(|| format!("and {more} more")));
+    shown.join("; ")
 }
 
 /// What was decided on a request for approval.
@@ -186,7 +209,11 @@ pub fn record(record: &Record) -> Option<v1::audit_record::Record> {
         Record::Approval(found) => Form::Approval(approval(found)),
         Record::Namespace(found) => Form::Namespace(namespace(found)),
         Record::Shard(found) => Form::Shard(shard(found)),
-        Record::Mesh(_) | Record::Checkpoint(_) | Record::Certificate(_) | Record::Session(_) => return None,
+        Record::Plan(found) => Form::RebalancePlan(plan_head(found)),
+        Record::Rebalancer(found) => Form::Rebalancer(rebalancer(found)),
+        Record::Mesh(_) | Record::Checkpoint(_) | Record::Certificate(_) | Record::Session(_) | Record::PlanBody(_) => {
+            return None;
+        }
     };
     Some(v1::audit_record::Record { record: Some(form) })
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use api_input::duration::spell;
 use proto::v1;
-use statemachine::record::{Approvers, Config, DEFINITIONS, Definition, FORMER_NAMES, SettingUnit};
+use statemachine::record::{Approvers, Config, DEFINITIONS, Definition, EXTRA_WEIGHT, FORMER_NAMES, SettingUnit};
 
 use crate::time;
 
@@ -25,7 +25,9 @@ pub fn setting_text(definition: &Definition, value: u64) -> String {
     match definition.unit {
         SettingUnit::Milliseconds if value > 0 => spell(Duration::from_millis(value)),
         SettingUnit::Percent => format!("{value} %"),
-        SettingUnit::Approvers => choice(definition, value),
+        SettingUnit::Permille if value.is_multiple_of(10) => format!("{} %", value / 10),
+        SettingUnit::Permille => format!("{}.{} %", value / 10, value % 10),
+        SettingUnit::Approvers | SettingUnit::Mode => choice(definition, value),
         SettingUnit::Milliseconds | SettingUnit::Count => value.to_string(),
     }
 }
@@ -55,35 +57,42 @@ fn unknown(name: &str, value: u64) -> v1::Setting {
     }
 }
 
+/// Converts a setting that this program knows. `set` is the operator's value, if there is one.
+fn setting(name: &str, definition: &Definition, set: Option<u64>) -> v1::Setting {
+    let source = match set {
+        Some(_) => v1::setting::Source::Set,
+        None => v1::setting::Source::Default,
+    };
+    let value = set.unwrap_or(definition.default);
+    v1::Setting {
+        name: name.to_owned(),
+        value,
+        source: source.into(),
+        default: definition.default,
+        min: definition.min,
+        max: definition.max,
+        unit: definition.unit.word().to_owned(),
+        doc: definition.doc.to_owned(),
+        choice: choice(definition, value),
+        default_choice: choice(definition, definition.default),
+        choices: definition.unit.choices().iter().map(|&word| word.to_owned()).collect(),
+        text: setting_text(definition, value),
+    }
+}
+
 /// Every setting with its value in force: those of this program, then what else is stored, then the former names of renamed
 /// ones. Ranges, defaults and descriptions are this program's.
 #[must_use]
 pub fn config(config: &Config) -> v1::Config {
     let known = DEFINITIONS.iter().map(|definition| {
         let set = config.overrides.get(definition.stored()).copied();
-        let source = match set {
-            Some(_) => v1::setting::Source::Set,
-            None => v1::setting::Source::Default,
-        };
-        let value = set.unwrap_or(definition.default);
-        v1::Setting {
-            name: definition.name.to_owned(),
-            value,
-            source: source.into(),
-            default: definition.default,
-            min: definition.min,
-            max: definition.max,
-            unit: definition.unit.word().to_owned(),
-            doc: definition.doc.to_owned(),
-            choice: choice(definition, value),
-            default_choice: choice(definition, definition.default),
-            choices: definition.unit.choices().iter().map(|&word| word.to_owned()).collect(),
-            text: setting_text(definition, value),
-        }
+        setting(definition.name, definition, set)
     });
     let settings = config.settings();
+    let weights = settings.extra_weights.iter();
+    let weights = weights.map(|(name, weight)| setting(name, &EXTRA_WEIGHT, Some(*weight)));
     let unknown = settings.unknown.iter().map(|(name, value)| unknown(name, *value));
-    let mut items: Vec<v1::Setting> = known.chain(unknown).collect();
+    let mut items: Vec<v1::Setting> = known.chain(weights).chain(unknown).collect();
     for (former, since) in FORMER_NAMES {
         let renamed = items.iter().find(|item| item.name == *since).cloned();
         items.extend(renamed.map(|item| v1::Setting {

@@ -10,6 +10,7 @@ mod config;
 mod namespace;
 mod operation;
 mod peer;
+mod rebalance;
 mod shard;
 
 use std::collections::BTreeMap;
@@ -24,6 +25,7 @@ pub use config::{UNKNOWN_UNIT, choice, config, setting_text};
 pub use namespace::{hand_off, namespace, namespace_phase};
 pub use operation::{is_in_state, operation};
 pub use peer::{peer, peer_status};
+pub use rebalance::{guardrail, peer_load, plan, plan_head, plan_state, rebalancer};
 pub use shard::{shard, shard_status};
 
 /// Milliseconds since 1970 as a time.

@@ -1,7 +1,7 @@
 //! Namespaces.
 
 use proto::v1;
-use statemachine::record::{HandOff, Namespace, NamespacePhase, NamespacePolicy, StrategyKind};
+use statemachine::record::{HandOff, Namespace, NamespacePhase, NamespacePolicy, RebalancePolicy, StrategyKind};
 
 use crate::time;
 
@@ -17,6 +17,7 @@ pub fn namespace(namespace: &Namespace) -> v1::Namespace {
         shards: spec.shards,
         replicas: spec.replicas,
         policy: Some(policy(&spec.policy)),
+        rebalance: Some(rebalance_policy(&namespace.rebalance)),
         phase: phase(namespace.phase).into(),
         operation: namespace
             .operation
@@ -77,5 +78,18 @@ fn policy(policy: &NamespacePolicy) -> v1::namespace::Policy {
         moves_max: Some(policy.moves_max),
         step: Some(super::duration(policy.step_ms)),
         moved_permille_max: Some(policy.moved_permille_max),
+    }
+}
+
+fn rebalance_policy(policy: &RebalancePolicy) -> v1::namespace::RebalancePolicy {
+    v1::namespace::RebalancePolicy {
+        enabled: Some(policy.enabled),
+        trigger: policy.trigger_percent,
+        band: policy.band_percent,
+        plan_moves: policy.plan_moves,
+        approvals: policy.approvals.word().to_owned(),
+        shard_rest: Some(super::duration(policy.shard_rest_ms)),
+        healthy_copies_min: Some(policy.healthy_copies_min),
+        window: policy.window.clone(),
     }
 }

@@ -25,6 +25,7 @@ pub fn shard(shard: &Shard) -> v1::Shard {
         }),
         moving: shard.moving.as_ref().map(moving),
         ticket: shard.ticket.clone(),
+        owner_endpoints: Vec::new(),
         version: meta.version,
         etag: meta.etag().to_string(),
         created_revision: meta.created.revision.0,
@@ -65,6 +66,7 @@ fn moving(moving: &Move) -> v1::shard::Move {
         Cause::Asked => v1::shard::r#move::Cause::Asked,
         Cause::Drained => v1::shard::r#move::Cause::Drained,
         Cause::Died => v1::shard::r#move::Cause::Died,
+        Cause::Balanced => v1::shard::r#move::Cause::Balanced,
     };
     v1::shard::Move {
         begun: moving.begun.0,

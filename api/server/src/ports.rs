@@ -10,9 +10,13 @@ use api_quic::quinn;
 use futures::future::BoxFuture;
 use raft::env::ConnInfo;
 use statemachine::{
-    PeerId, Refusal,
+    MeshState, NamespaceId, PeerId, Refusal, Rejection,
+    load::Snapshots,
     presence::{Heard, Known, MassSilence, Report},
+    rebalance::control::Explanation,
+    record::PlanBody,
 };
+use tokio::time::Instant;
 
 /// Accepts QUIC connections, for HTTP/3. A node in a simulation has none.
 pub trait QuicListen: Send + 'static {
@@ -40,6 +44,9 @@ pub trait Presence: Send + Sync + 'static {
     /// What was heard of each of these peers, in their order.
     fn heard(&self, peers: &[PeerId]) -> Vec<Option<Heard>>;
 
+    /// Returns true if the peer owns shards and none of them can move to another peer.
+    fn hand_over_is_stuck(&self, mesh: &MeshState, peer: &PeerId) -> bool;
+
     /// Why none of the peers that stay is declared dead at the moment, if anything keeps this node from it.
     fn mass_silence(&self) -> Option<MassSilence>;
 }
@@ -51,6 +58,31 @@ pub struct Beat {
     pub lease_ms: u64,
     /// When it is to send the next, in ms.
     pub next_ms: u64,
+}
+
+/// The planner and the load estimates, which only the leader has.
+pub trait Rebalancer: Send + Sync + 'static {
+    /// Plans moves from the latest load reports, for one namespace or for all. Stores nothing.
+    ///
+    /// # Errors
+    /// The outer error if this node does not lead or cannot plan by the deadline; the inner one if the policy is invalid.
+    fn draft(
+        &self,
+        namespace: Option<NamespaceId>,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<Result<PlanBody, Rejection>, raft::Error>>;
+
+    /// Explains why the shards of one peer, or of all peers, move or stay.
+    ///
+    /// # Errors
+    /// This node does not lead, or cannot plan by the deadline.
+    fn explain(&self, peer: Option<PeerId>, deadline: Instant) -> BoxFuture<'_, Result<Explanation, raft::Error>>;
+
+    /// Returns the latest load estimates; empty ones on a follower.
+    fn loads(&self) -> Snapshots;
+
+    /// Returns the names of the scorers that this node has registered.
+    fn scorer_names(&self) -> Vec<String>;
 }
 
 /// Facts about this node that consensus does not know.

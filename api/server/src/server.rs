@@ -14,7 +14,7 @@ use crate::{
     http::{Acceptor, QuicListener, TcpListener},
     limits::permits::PermitPools,
     pipeline::Pipeline,
-    ports::{NodeFacts, Presence, QuicListen, Refusals},
+    ports::{NodeFacts, Presence, QuicListen, Rebalancer, Refusals},
     read::{history::History, operation_hub::OperationHub, paging::Pager},
     telemetry::{
         metrics::{Metrics, Shared},
@@ -41,6 +41,8 @@ pub struct Parts {
     pub facts: Arc<dyn NodeFacts>,
     /// What this node hears of peers.
     pub presence: Arc<dyn Presence>,
+    /// The planner and the load estimates.
+    pub rebalancer: Arc<dyn Rebalancer>,
     /// Where metrics are registered, and what `/metrics` shows.
     pub registry: Shared,
     /// Where reads of history run.
@@ -72,6 +74,7 @@ impl Server {
             refusals,
             facts,
             presence,
+            rebalancer,
             registry,
             threads,
             config,
@@ -98,6 +101,7 @@ impl Server {
             refusals,
             facts,
             presence,
+            rebalancer,
             metrics,
             registry,
             operations,

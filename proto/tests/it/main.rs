@@ -29,6 +29,7 @@ fn every_method_is_annotated() {
         "OperationService",
         "PeerService",
         "PresenceService",
+        "RebalanceService",
         "ShardService",
         "WatchService",
     ];

@@ -13,7 +13,7 @@ use proto::v1::{
 };
 use statemachine::{Unit, record::definition};
 
-/// The highest field number that each message had in the first release. An archive may lack what has a higher one, and
+/// The highest field number that each message had in its first release. An archive may lack what has a higher one, and
 /// messages that are not listed.
 const FIRST_RELEASE: &[(&str, u32)] = &[
     ("meshkit.v1.AuditRecord.Change", 4),
@@ -24,12 +24,18 @@ const FIRST_RELEASE: &[(&str, u32)] = &[
     ("meshkit.v1.Cluster", 16),
     ("meshkit.v1.Config", 6),
     ("meshkit.v1.FencingToken", 2),
+    ("meshkit.v1.Guardrail", 8),
     ("meshkit.v1.Namespace", 16),
     ("meshkit.v1.Namespace.Policy", 4),
+    ("meshkit.v1.Namespace.RebalancePolicy", 8),
     ("meshkit.v1.Operation", 25),
     ("meshkit.v1.Operation.Item", 3),
     ("meshkit.v1.Operation.Step", 2),
     ("meshkit.v1.Peer", 19),
+    ("meshkit.v1.RebalancePlan", 27),
+    ("meshkit.v1.RebalancePlan.Progress", 6),
+    ("meshkit.v1.Rebalancer", 11),
+    ("meshkit.v1.Rebalancer.Outlier", 5),
     ("meshkit.v1.Setting", 11),
     ("meshkit.v1.Shard", 16),
     ("meshkit.v1.Shard.Move", 7),
@@ -130,10 +136,23 @@ fn data_of(change: &Change) -> Change {
             Some(Form::Approval(approval)) => approval.hint.clear(),
             Some(Form::Cluster(cluster)) => cluster.readiness = Readiness::Unspecified.into(),
             Some(Form::Config(config)) => config.items = stored(&config.items),
+            Some(Form::RebalancePlan(plan)) => {
+                plan.outcome.clear();
+                plan.throttled.iter_mut().for_each(clear_sentences);
+                if let Some(progress) = &mut plan.progress {
+                    progress.time_left = None;
+                }
+            }
+            Some(Form::Rebalancer(rebalancer)) => rebalancer.guardrails.iter_mut().for_each(clear_sentences),
             Some(Form::Peer(_) | Form::Operation(_) | Form::Namespace(_) | Form::Shard(_)) | None => {}
         }
     }
     change
+}
+
+fn clear_sentences(guardrail: &mut v1::Guardrail) {
+    guardrail.detail.clear();
+    guardrail.hint.clear();
 }
 
 /// The settings that were set, under the names that they are stored under. Defaults, ranges and descriptions are a program's.
@@ -189,7 +208,7 @@ fn contradiction(
     })
 }
 
-/// Returns true if a field was added to the contract after the first release.
+/// Returns true if a field was added to the contract after the first release of its message.
 fn is_later(field: &FieldDescriptor) -> bool {
     let message = field.parent_message();
     let listed = FIRST_RELEASE.iter().find(|(name, _)| *name == message.full_name());
@@ -244,6 +263,36 @@ mod tests {
         // A kind of record that the contract got a message for.
         let kind = |field: &FieldDescriptor| field.full_name() == "meshkit.v1.AuditRecord.Record.peer";
         assert_eq!(contradiction(&said, &without, &kind), None);
+    }
+
+    #[test]
+    fn plan_may_differ_in_sentences_but_not_in_data() {
+        let changes = |edit: fn(&mut v1::RebalancePlan)| {
+            let mut plan = v1::RebalancePlan {
+                approved_by: vec!["bob".into()],
+                outcome: "2 of 2 moves done".into(),
+                throttled: Some(v1::Guardrail {
+                    rule: "latency".into(),
+                    ..v1::Guardrail::default()
+                }),
+                ..v1::RebalancePlan::default()
+            };
+            edit(&mut plan);
+            let record = Some(Form::RebalancePlan(plan));
+            [Change {
+                after: Some(Record { record }),
+                ..Change::default()
+            }]
+        };
+        let differs = |edit| in_changes(&changes(|_| {}), &changes(edit));
+        assert_eq!(differs(|plan| plan.outcome = "all done".into()), None);
+        assert_eq!(
+            differs(|plan| plan.throttled.get_or_insert_default().hint = "wait".into()),
+            None
+        );
+        let field = |name| Some(format!("changes[0].after.rebalancePlan.{name}"));
+        assert_eq!(differs(|plan| plan.approved_by.clear()), field("approvedBy"));
+        assert_eq!(differs(|plan| plan.throttled = None), field("throttled"));
     }
 
     #[test]

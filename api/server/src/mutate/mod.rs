@@ -7,8 +7,8 @@ use http::{HeaderMap, HeaderValue};
 use proto::{codes::Code, methods::HttpVerb, v1};
 use raft::{Committed, Consistency};
 use statemachine::{
-    Answer, ApprovalId, Command, Idempotency, OperationId, Origin, Outcome, Position, Record, Recorded, Request,
-    Revision, Stamp,
+    Answer, ApprovalId, Command, Idempotency, OperationId, Origin, Outcome, PlanId, Position, Record, Recorded,
+    Request, Revision, Stamp,
     record::{Approvers, Kind},
 };
 use tokio::time::Instant;
@@ -26,7 +26,7 @@ use crate::{
     },
 };
 
-use options::Mutation;
+pub(crate) use options::Mutation;
 
 /// What is so hard to take back that its target has to be named again.
 const SEVERE: &[&str] = &[
@@ -40,6 +40,8 @@ const SEVERE: &[&str] = &[
 /// The record and revision that a mutation or its dry run returns.
 struct MutationResult {
     record: Record,
+    /// The moves, if the record is a rebalance plan.
+    plan_body: Option<Record>,
     revision: Revision,
     replayed: bool,
     /// With a dry run: who would have to agree before it takes effect.
@@ -54,10 +56,15 @@ enum ResponseRecord {
     Target(Kind, String),
     /// The operation that it begins.
     Begun,
+    /// The rebalance plan that it creates.
+    NewPlan,
 }
 
 impl ResponseRecord {
     fn of(command: &Command) -> Self {
+        if matches!(command, Command::CreatePlan(_) | Command::RollbackPlan(_)) {
+            return Self::NewPlan;
+        }
         match command.handler().target() {
             Some((kind, id)) => Self::Target(kind, id),
             None => Self::Begun,
@@ -69,6 +76,7 @@ impl ResponseRecord {
         match self {
             Self::Target(kind, id) => (*kind, id.clone()),
             Self::Begun => (Kind::Operation, OperationId::at(position).to_string()),
+            Self::NewPlan => (Kind::Plan, PlanId::at(position).to_string()),
         }
     }
 }
@@ -131,9 +139,9 @@ impl Core {
             }
         })?;
         let named = ResponseRecord::of(&command);
-        let confirms = match &named {
-            ResponseRecord::Target(_, id) => id.clone(),
-            ResponseRecord::Begun => {
+        let confirms = match command.handler().target() {
+            Some((_, id)) => id,
+            None => {
                 options.check_no_etag(&conditions)?;
                 let subject = command.handler().subject();
                 subject
@@ -170,8 +178,11 @@ impl Core {
             Code::AlreadyExists if creates && asked => error.if_match_required(),
             _ => error.of_change(keyed),
         })?;
-        let body = A::from_record(&answered.record)
-            .ok_or_else(|| Error::internal("a record of another kind than the answer's"))?;
+        let body = match &answered.plan_body {
+            Some(body) => A::from_head_and_body(&answered.record, body),
+            None => A::from_record(&answered.record),
+        };
+        let body = body.ok_or_else(|| Error::internal("a record of another kind than the answer's"))?;
         let mut metadata = self.position_headers(answered.revision);
         headers::put_etag(&mut metadata, answered.record.meta().etag());
         if options.dry_run {
@@ -224,21 +235,35 @@ impl Core {
         let revision = recorded.unit.position.revision;
         match &recorded.unit.outcome {
             Outcome::Applied { .. } => {
-                let (kind, id) = named.at(recorded.unit.position);
-                let record = self.record_of(call, &recorded, kind, &id).await;
-                let record = record.map_err(|error| committed_without_answer(revision, &error))?;
-                Ok(MutationResult {
-                    record,
-                    revision,
-                    replayed: false,
-                    approvers: Approvers::None,
-                    preview: None,
-                })
+                let result = self.result_of(call, &recorded, named).await;
+                result.map_err(|error| committed_without_answer(revision, &error))
             }
             Outcome::Rejected(rejection) => Err(rejection.clone().into()),
             Outcome::Staged { approval, .. } => Err(self.staged(call, &recorded, approval).await),
             Outcome::Replayed { of } => self.replay(call, *of, named).await,
         }
+    }
+
+    /// Builds the result of an applied unit.
+    async fn result_of(
+        &self,
+        call: &Call,
+        recorded: &Recorded,
+        named: &ResponseRecord,
+    ) -> Result<MutationResult, Error> {
+        let (kind, id) = named.at(recorded.unit.position);
+        let plan_body = match kind == Kind::Plan {
+            true => Some(self.record_of(call, recorded, Kind::PlanBody, &id).await?),
+            false => None,
+        };
+        Ok(MutationResult {
+            record: self.record_of(call, recorded, kind, &id).await?,
+            plan_body,
+            revision: recorded.unit.position.revision,
+            replayed: false,
+            approvers: Approvers::None,
+            preview: None,
+        })
     }
 
     /// The answer that the first attempt was given, from its own revision.
@@ -256,17 +281,10 @@ impl Core {
                 .hint("read the record to see what it is now"));
         };
         match &first.unit.outcome {
-            Outcome::Applied { .. } => {
-                let (kind, id) = named.at(first.unit.position);
-                let record = self.record_of(call, &first, kind, &id).await?;
-                Ok(MutationResult {
-                    record,
-                    revision: of,
-                    replayed: true,
-                    approvers: Approvers::None,
-                    preview: None,
-                })
-            }
+            Outcome::Applied { .. } => Ok(MutationResult {
+                replayed: true,
+                ..self.result_of(call, &first, named).await?
+            }),
             Outcome::Rejected(rejection) => Err(Error::from(rejection.clone()).replayed()),
             Outcome::Staged { approval, .. } => Err(self.staged(call, &first, approval).await.replayed()),
             Outcome::Replayed { .. } => Err(Error::internal("a retry leads to another retry")),
@@ -354,12 +372,13 @@ impl Core {
             return Err(Error::from(rejection.clone()).with(|problem| problem.preview = Some(shown)));
         }
         let (kind, id) = named.at(recorded.unit.position);
-        let record = history::changed(recorded, kind, &id).or_else(|| state.mesh.record(kind, &id));
-        let record = record.ok_or_else(|| Error::not_found(kind.word(), &id))?;
+        let find = |kind| history::changed(recorded, kind, &id).or_else(|| state.mesh.record(kind, &id));
+        let record = find(kind).ok_or_else(|| Error::not_found(kind.word(), &id))?;
         // Nobody has to agree to what changes nothing.
         let changes = !recorded.unit.changes().is_empty();
         Ok(MutationResult {
             record,
+            plan_body: (kind == Kind::Plan).then_some(Kind::PlanBody).and_then(find),
             revision,
             replayed: false,
             approvers: if changes { preview.approvers } else { Approvers::None },

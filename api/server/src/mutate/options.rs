@@ -77,6 +77,13 @@ mutations! {
     ResumeShardRequest,
     DisableShardRequest,
     EnableShardRequest,
+    CreateRebalancePlanRequest,
+    ApproveRebalancePlanRequest,
+    RejectRebalancePlanRequest,
+    CancelRebalancePlanRequest,
+    PauseRebalancePlanRequest,
+    ResumeRebalancePlanRequest,
+    RollbackRebalancePlanRequest,
 }
 
 impl Options {

@@ -45,6 +45,13 @@ impl Pipeline {
                 let repeatable = || rest::is_repeatable(method, &context.head.headers, framing::unframe(body));
                 return response.map_err(|error| with_retry_advice(method, repeatable, error));
             }
+            Route::ForwardDryRun => {
+                let all = collect(body, deadline).await?;
+                if rest::is_dry_run(method, &context.head.headers, framing::unframe(all.clone())) {
+                    return self.forward_dry_run(&context, all).await;
+                }
+                body = RequestBody::memory(all);
+            }
             Route::PreferLeader => {
                 let all = collect(body, deadline).await?;
                 if let Some(response) = self.try_leader(&context, all.clone()).await {
@@ -88,6 +95,12 @@ impl Pipeline {
                 let repeatable = || rest::is_repeatable(method, &head.headers, message().map(Bytes::from));
                 return response.map_err(|error| with_retry_advice(method, repeatable, error));
             }
+            Route::ForwardDryRun => {
+                let message = rest::request_message(method, variables, head.uri.query(), &body)?;
+                if rest::is_dry_run(method, &head.headers, Some(message.into())) {
+                    return self.forward_dry_run(&context, body).await;
+                }
+            }
             Route::PreferLeader => {
                 if let Some(response) = self.try_leader(&context, body.clone()).await {
                     return Ok(response);
@@ -108,6 +121,11 @@ impl Pipeline {
             Some(ends) => rest::download(method, response, ends, self.core.stop.clone()),
             None => rest::answer(method, response, &options).await,
         }
+    }
+
+    async fn forward_dry_run(&self, context: &RequestContext<'_>, body: Bytes) -> Result<Response<Body>, Error> {
+        let response = self.forward(context, body).await;
+        response.map_err(|error| with_retry_advice(context.method, || true, error))
     }
 
     async fn open_watch(

@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout_at};
 use tonic::body::Body;
 
 use super::{Pipeline, context::RequestContext};
-use crate::{Error, auth::Proof, error::CODE, wire::headers};
+use crate::{Error, auth::Proof, error::CODE, services::rebalance::REBALANCER_LEVEL, wire::headers};
 
 /// How long a request that the leader has refused to look at waits for another leader.
 const SUCCESSOR_WITHIN: Duration = Duration::from_secs(2);
@@ -26,6 +26,8 @@ pub(super) enum Route {
     Forward,
     /// The leader, or this node if the leader does not respond in time.
     PreferLeader,
+    /// The leader if the request is a dry run, otherwise this node, which redirects it.
+    ForwardDryRun,
 }
 
 impl Pipeline {
@@ -47,6 +49,12 @@ impl Pipeline {
         if caller.hop || self.core.leads() {
             return Ok(Route::Local);
         }
+        // Below this level the leader may not know the RPC, so the local service refuses it with the reason.
+        if method.action.starts_with("rebalance.")
+            && self.core.handle.view().state().mesh.feature_level() < REBALANCER_LEVEL
+        {
+            return Ok(Route::Local);
+        }
         // What the leader alone can tell is fetched from it. What is said to it goes there by itself, unless asked.
         if method.leader && (forward || method.http.verb == HttpVerb::Get) {
             return Ok(Route::Forward);
@@ -55,16 +63,21 @@ impl Pipeline {
         if method.mutation && (forward || caller.principal.proof == Proof::Session) {
             return Ok(Route::Forward);
         }
+        // Every node serves dry runs, but only the leader has the load reports that these are planned from.
+        if matches!(method.action.as_str(), "rebalance.plan" | "namespaces.reshape") {
+            return Ok(Route::ForwardDryRun);
+        }
         // A session acts for its owner, so the leader itself checks the token that it is traded for.
         if method.action == "sessions.begin" && self.core.checks_credentials() {
             return Ok(Route::Forward);
         }
-        // The leader alone knows how far the others are behind.
-        let wanted = headers::consistency(&head.headers)? == raft::Consistency::Linearizable;
-        Ok(if method.action == "status.get" && wanted {
-            Route::PreferLeader
-        } else {
-            Route::Local
+        let is_linearizable = headers::consistency(&head.headers)? == raft::Consistency::Linearizable;
+        Ok(match method.action.as_str() {
+            // Only the leader knows how far the others are behind.
+            "status.get" if is_linearizable => Route::PreferLeader,
+            // Only the leader knows the load, which affects placement.
+            "shards.simulate" if is_linearizable => Route::Forward,
+            _ => Route::Local,
         })
     }
 

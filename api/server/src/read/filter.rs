@@ -2,9 +2,10 @@
 
 use proto::v1;
 use statemachine::{
-    Outcome, PeerId, Recorded,
+    Event, Outcome, PeerId, Recorded,
     record::{
-        Approval, Cluster, ClusterPhase, Namespace, NamespacePhase, Operation, Peer, PeerStatus, Shard, ShardStatus,
+        Approval, Cluster, ClusterPhase, Kind, Namespace, NamespacePhase, Operation, Peer, PeerStatus, Plan, Shard,
+        ShardStatus,
     },
     selector::Selector,
 };
@@ -106,6 +107,27 @@ impl Namespaces {
 
     pub(crate) fn selects(&self, namespace: &Namespace) -> bool {
         self.phase.is_none_or(|phase| namespace.phase == phase)
+    }
+}
+
+/// Rebalance plans in a state.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Plans {
+    state: v1::rebalance_plan::State,
+}
+
+impl Plans {
+    /// # Errors
+    /// `invalid_argument`.
+    pub(crate) fn new(state: i32) -> Result<Self, Error> {
+        let state = state
+            .try_into()
+            .map_err(|_| Error::invalid("state", "there is no such state"))?;
+        Ok(Self { state })
+    }
+
+    pub(crate) fn selects(&self, plan: &Plan) -> bool {
+        self.state == v1::rebalance_plan::State::Unspecified || self.state == convert::plan_state(plan.state)
     }
 }
 
@@ -213,9 +235,19 @@ impl Trail {
             is(wanted, found) || asked.is_some_and(|approval| wanted == of_request(approval))
         };
         is(&self.actor, &unit.origin.actor, Approval::requester)
-            && is(&self.target, &unit.target, |approval| &approval.target)
+            && (is(&self.target, &unit.target, |approval| &approval.target)
+                || creates_or_ends_plan(&unit.outcome, &self.target))
             && is(&self.action, &unit.action, |approval| &approval.action)
             && is(&self.ticket, &unit.origin.ticket, |approval| &approval.origin.ticket)
             && (self.outcome == v1::audit_record::Outcome::Unspecified || self.outcome == outcome)
     }
+}
+
+/// Returns true if a command created or ended the plan that `target` names. Such a command often has another target.
+fn creates_or_ends_plan(outcome: &Outcome, target: &str) -> bool {
+    let (Outcome::Applied { events, .. }, Some((kind, id))) = (outcome, target.split_once('/')) else {
+        return false;
+    };
+    let names_plan = |event: &Event| matches!(event, Event::PlanCreated(plan) | Event::PlanEnded { plan, .. } if plan.as_str() == id);
+    kind == Kind::Plan.word() && events.iter().any(names_plan)
 }

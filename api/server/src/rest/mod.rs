@@ -13,5 +13,7 @@ pub(crate) use self::{
     answer::{ResponseOptions, answer},
     download::download,
     events::{EVENT_STREAM, RETRY, check_accepts_events, error as error_event, event},
-    request::{check_content_type, grpc_request, id_in, is_repeatable, kind_of, other_verb, request_message},
+    request::{
+        check_content_type, grpc_request, id_in, is_dry_run, is_repeatable, kind_of, other_verb, request_message,
+    },
 };

@@ -204,6 +204,7 @@ pub(crate) fn kind_of(method: &Method) -> Option<&'static str> {
         "ApprovalService" => Some("approval"),
         "NamespaceService" => Some("namespace"),
         "ShardService" => Some("shard"),
+        "RebalanceService" => Some("rebalance-plan"),
         _ => None,
     }
 }
@@ -223,16 +224,20 @@ pub(crate) fn id_in(method: &Method, message: Bytes) -> Option<String> {
 /// Returns true if sending a change again does no harm: it is a dry run, or its idempotency key tells the second attempt
 /// from another change. Both can be said in a header or in the message.
 pub(crate) fn is_repeatable(method: &Method, headers: &HeaderMap, message: Option<Bytes>) -> bool {
-    if headers.contains_key(IDEMPOTENCY_KEY) || headers::dry_run(headers, false).unwrap_or(false) {
-        return true;
-    }
-    let message = message.and_then(|message| DynamicMessage::decode(method.input.clone(), message).ok());
-    message.is_some_and(|message| {
-        let keyed = message.get_field_by_name("idempotency_key");
-        let dry_run = message.get_field_by_name("dry_run");
-        keyed.is_some_and(|key| key.as_str().is_some_and(|key| !key.is_empty()))
-            || dry_run.is_some_and(|dry_run| dry_run.as_bool() == Some(true))
-    })
+    let key = field_of(method, message.clone(), "idempotency_key");
+    let keyed = key.is_some_and(|key| key.as_str().is_some_and(|key| !key.is_empty()));
+    keyed || headers.contains_key(IDEMPOTENCY_KEY) || is_dry_run(method, headers, message)
+}
+
+/// Returns true if a header or the message asks for a dry run.
+pub(crate) fn is_dry_run(method: &Method, headers: &HeaderMap, message: Option<Bytes>) -> bool {
+    headers::dry_run(headers, false).unwrap_or(false)
+        || field_of(method, message, "dry_run").is_some_and(|dry_run| dry_run.as_bool() == Some(true))
+}
+
+fn field_of(method: &Method, message: Option<Bytes>, name: &str) -> Option<Value> {
+    let message = DynamicMessage::decode(method.input.clone(), message?).ok()?;
+    Some(message.get_field_by_name(name)?.into_owned())
 }
 
 #[cfg(test)]

@@ -19,8 +19,8 @@ fn approval_id(text: &str) -> Result<ApprovalId, Error> {
     ApprovalId::new(text).map_err(|error| Error::invalid("id", error.to_string()))
 }
 
-/// What whoever decides may do.
-fn scope<T>(request: &Request<T>) -> Result<Scope, Status> {
+/// Returns the scope with which the caller approves or rejects.
+pub(super) fn scope<T>(request: &Request<T>) -> Result<Scope, Status> {
     let call = Call::of(request)?;
     Ok(match call.principal.holds(methods::Scope::Admin) {
         true => Scope::Admin,

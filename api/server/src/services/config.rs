@@ -6,14 +6,14 @@ use proto::v1::{self, config_service_server::ConfigService};
 use raft::{Consistency, View};
 use statemachine::{
     Record, Recorded, Rejection, Revision, RollbackConfig, SetConfig,
-    record::{Config, Kind, Overrides, Settings, definition},
+    record::{Config, Definition, EXTRA_WEIGHT, Kind, Overrides, Settings, definition},
 };
 use tonic::{Request, Response, Status};
 
 use super::{
     Api, ServiceRequest,
     history_loss::RetainedHistory,
-    settings::{is_null, number},
+    settings::{check_scorer, definition_or_weight, is_null, number},
 };
 use crate::{
     Error,
@@ -42,6 +42,7 @@ impl ConfigService for Api {
             before.state().mesh.feature_level(),
             before.state().mesh.settings().clone(),
         );
+        let scorers = self.core.rebalancer.scorer_names();
         let command = move |message: v1::PatchConfigRequest| {
             let mut command = SetConfig {
                 set: Overrides::new(),
@@ -53,13 +54,17 @@ impl ConfigService for Api {
                     continue;
                 }
                 // Apply says that there is no such setting, which is no help to somebody who sees it in the list.
-                if let Some(needed) = definition(&name)
+                if let Some(needed) = definition_or_weight(&name)
                     .map(|found| found.level)
                     .filter(|needed| *needed > current)
                 {
                     return Err(Rejection::FeatureLevelTooLow { needed, current }.into());
                 }
                 let value = number(&name, value)?;
+                // A weight can be removed after its scorer is gone.
+                if value.is_some_and(|weight| weight > 0) {
+                    check_scorer(&name, &scorers)?;
+                }
                 let stored = definition(&name).map_or(name, |found| found.stored().to_owned());
                 match value {
                     Some(value) => drop(command.set.insert(stored, value)),
@@ -92,10 +97,15 @@ impl ConfigService for Api {
         let to = Revision(request.get_ref().to_revision);
         let overrides = self.config_at(&call, to).await;
         let overrides = overrides.map_err(|error| error.into_status(&call.request_id))?;
-        let answer = self
-            .core
-            .mutate(request, |_| Ok(RollbackConfig { to, overrides }.into()))
-            .await?;
+        let command = |_| {
+            let scorers = self.core.rebalancer.scorer_names();
+            let current = &before.state().mesh.settings().extra_weights;
+            for name in overrides.keys().filter(|name| !current.contains_key(*name)) {
+                check_scorer(name, &scorers)?;
+            }
+            Ok(RollbackConfig { to, overrides }.into())
+        };
+        let answer = self.core.mutate(request, command).await?;
         Ok(self.with_loss(&call, before, answer).await)
     }
 }
@@ -186,16 +196,16 @@ fn version(recorded: &Recorded) -> Option<v1::ConfigVersion> {
     let settings = after.settings();
     let changes = statemachine::record::DEFINITIONS.iter().filter_map(|definition| {
         let (before, after) = (before.get(definition.name)?, settings.get(definition.name)?);
-        (before != after).then(|| v1::config_version::Change {
-            name: definition.name.to_owned(),
-            before,
-            after,
-            before_choice: convert::choice(definition, before),
-            after_choice: convert::choice(definition, after),
-            unit: definition.unit.word().to_owned(),
-            before_text: convert::setting_text(definition, before),
-            after_text: convert::setting_text(definition, after),
-        })
+        setting_change(definition.name, definition, before, after)
+    });
+    let weighted: BTreeSet<&String> = before
+        .extra_weights
+        .keys()
+        .chain(settings.extra_weights.keys())
+        .collect();
+    let weights = weighted.into_iter().filter_map(|name| {
+        let weight = |settings: &Settings| settings.extra_weights.get(name).copied().unwrap_or_default();
+        setting_change(name, &EXTRA_WEIGHT, weight(&before), weight(&settings))
     });
     let (old, new) = (&before.unknown, &settings.unknown);
     let names: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
@@ -216,7 +226,21 @@ fn version(recorded: &Recorded) -> Option<v1::ConfigVersion> {
         actor: unit.origin.actor.clone(),
         reason: unit.origin.reason.clone(),
         ticket: unit.origin.ticket.clone(),
-        changes: changes.chain(unknown).collect(),
+        changes: changes.chain(weights).chain(unknown).collect(),
         rollback_of: after.rollback_of.map_or(0, |revision| revision.0),
+    })
+}
+
+/// Describes the change of one setting; none if its value stayed.
+fn setting_change(name: &str, definition: &Definition, before: u64, after: u64) -> Option<v1::config_version::Change> {
+    (before != after).then(|| v1::config_version::Change {
+        name: name.to_owned(),
+        before,
+        after,
+        before_choice: convert::choice(definition, before),
+        after_choice: convert::choice(definition, after),
+        unit: definition.unit.word().to_owned(),
+        before_text: convert::setting_text(definition, before),
+        after_text: convert::setting_text(definition, after),
     })
 }

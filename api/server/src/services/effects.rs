@@ -120,7 +120,13 @@ fn fields(record: &Record) -> BTreeMap<String, String> {
         Record::Mesh(mesh) => Ok(serde_json::json!({
             "featureLevel": mesh.feature_level, "oldestRevision": mesh.floor.0,
         })),
-        Record::Checkpoint(_) | Record::Certificate(_) | Record::Approval(_) | Record::Session(_) => Ok(Value::Null),
+        Record::Checkpoint(_)
+        | Record::Certificate(_)
+        | Record::Approval(_)
+        | Record::Session(_)
+        | Record::Plan(_)
+        | Record::PlanBody(_)
+        | Record::Rebalancer(_) => Ok(Value::Null),
     };
     let mut leaves = BTreeMap::new();
     collect(&value.unwrap_or_default(), String::new(), &mut leaves);

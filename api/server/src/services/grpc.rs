@@ -12,7 +12,8 @@ use proto::{
         cluster_service_server::ClusterServiceServer, config_service_server::ConfigServiceServer,
         namespace_service_server::NamespaceServiceServer, node_service_server::NodeServiceServer,
         operation_service_server::OperationServiceServer, peer_service_server::PeerServiceServer,
-        presence_service_server::PresenceServiceServer, shard_service_server::ShardServiceServer,
+        presence_service_server::PresenceServiceServer, rebalance_service_server::RebalanceServiceServer,
+        shard_service_server::ShardServiceServer,
     },
 };
 use tonic::{Status, body::Body, server::NamedService};
@@ -39,6 +40,7 @@ pub(crate) enum ServiceId {
     Namespaces,
     Shards,
     Presence,
+    Rebalance,
     Config,
     Backup,
     Node,
@@ -63,6 +65,7 @@ impl ServiceId {
             "meshkit.v1.NamespaceService" => Some(Self::Namespaces),
             "meshkit.v1.ShardService" => Some(Self::Shards),
             "meshkit.v1.PresenceService" => Some(Self::Presence),
+            "meshkit.v1.RebalanceService" => Some(Self::Rebalance),
             "meshkit.v1.ConfigService" => Some(Self::Config),
             "meshkit.v1.NodeService" => Some(Self::Node),
             "meshkit.v1.BackupService" => Some(Self::Backup),
@@ -87,6 +90,7 @@ pub(crate) struct Services {
     namespaces: NamespaceServiceServer<services::Api>,
     shards: ShardServiceServer<services::Api>,
     presence: PresenceServiceServer<services::Api>,
+    rebalance: RebalanceServiceServer<services::Api>,
     config: ConfigServiceServer<services::Api>,
     node: NodeServiceServer<services::Api>,
     backup: BackupServiceServer<services::Api>,
@@ -114,6 +118,7 @@ impl Services {
             namespaces: NamespaceServiceServer::from_arc(Arc::clone(&api)).max_decoding_message_size(limit),
             shards: ShardServiceServer::from_arc(Arc::clone(&api)).max_decoding_message_size(limit),
             presence: PresenceServiceServer::from_arc(Arc::clone(&api)).max_decoding_message_size(limit),
+            rebalance: RebalanceServiceServer::from_arc(Arc::clone(&api)).max_decoding_message_size(limit),
             config: ConfigServiceServer::from_arc(Arc::clone(&api)).max_decoding_message_size(limit),
             node: NodeServiceServer::from_arc(Arc::clone(&api)).max_decoding_message_size(limit),
             backup: BackupServiceServer::from_arc(Arc::clone(&api)).max_decoding_message_size(limit),
@@ -136,6 +141,7 @@ impl Services {
             ServiceId::Namespaces => self.namespaces.clone().call(request).await,
             ServiceId::Shards => self.shards.clone().call(request).await,
             ServiceId::Presence => self.presence.clone().call(request).await,
+            ServiceId::Rebalance => self.rebalance.clone().call(request).await,
             ServiceId::Config => self.config.clone().call(request).await,
             ServiceId::Node => self.node.clone().call(request).await,
             ServiceId::Backup => self.backup.clone().call(request).await,
@@ -152,7 +158,7 @@ impl Services {
 }
 
 /// The names of the services that are served, for tests that hold them against the contract.
-pub(crate) fn served() -> [&'static str; 14] {
+pub(crate) fn served() -> [&'static str; 15] {
     [
         <PeerServiceServer<services::Api> as NamedService>::NAME,
         <OperationServiceServer<services::Api> as NamedService>::NAME,
@@ -163,6 +169,7 @@ pub(crate) fn served() -> [&'static str; 14] {
         <NamespaceServiceServer<services::Api> as NamedService>::NAME,
         <ShardServiceServer<services::Api> as NamedService>::NAME,
         <PresenceServiceServer<services::Api> as NamedService>::NAME,
+        <RebalanceServiceServer<services::Api> as NamedService>::NAME,
         <ConfigServiceServer<services::Api> as NamedService>::NAME,
         <NodeServiceServer<services::Api> as NamedService>::NAME,
         <BackupServiceServer<services::Api> as NamedService>::NAME,

@@ -20,6 +20,7 @@ mod node;
 mod operations;
 mod peers;
 mod presence;
+pub(crate) mod rebalance;
 mod settings;
 mod shards;
 

@@ -3,14 +3,18 @@
 use proto::v1::{self, namespace_service_server::NamespaceService};
 use raft::Consistency;
 use statemachine::{
-    CreateNamespace, DeleteNamespace, NamespaceId, Rejection, ReshapeNamespace, SetNamespacePolicy,
+    CreateNamespace, CreateNamespaceWithRebalance, DeleteNamespace, NamespaceId, Rejection, ReshapeNamespace,
+    SetNamespacePolicy, SetRebalancePolicy,
     plan::reshape,
-    record::{HandOff, NamespacePolicy, NamespaceSpec, StrategyKind},
+    rebalance::Window,
+    record::{Approvers, HandOff, NamespacePolicy, NamespaceSpec, RebalancePolicy, StrategyKind},
 };
 use tonic::{Request, Response, Status};
 
 use super::{
     Api, ServiceRequest, length_ms,
+    rebalance::REBALANCER_LEVEL,
+    settings::choice_index,
     shards::{check_ceiling, late},
 };
 use crate::{
@@ -51,6 +55,31 @@ fn policy(given: Option<&v1::namespace::Policy>) -> Result<NamespacePolicy, Erro
         moves_max: given.moves_max.unwrap_or(usual.moves_max),
         step_ms: length_ms("policy.step", given.step)?.unwrap_or(usual.step_ms),
         moved_permille_max: given.moved_permille_max.unwrap_or(usual.moved_permille_max),
+    })
+}
+
+/// Converts a namespace's rules for the rebalancer, with defaults for absent fields. Apply checks the ranges.
+fn rebalance_policy(given: v1::namespace::RebalancePolicy) -> Result<RebalancePolicy, Error> {
+    let default = RebalancePolicy::default();
+    let approvals = match choice_index(&Approvers::WORDS, &given.approvals) {
+        Some(index) => Approvers::of(index),
+        None if given.approvals.is_empty() => default.approvals,
+        None => {
+            let why = format!("one of {} is needed", Approvers::WORDS.join(", "));
+            return Err(Error::invalid("rebalance.approvals", why));
+        }
+    };
+    // Checked here too, so that an oversized text never reaches the log.
+    Window::parse(&given.window).map_err(|why| Error::invalid("rebalance.window", why))?;
+    Ok(RebalancePolicy {
+        enabled: given.enabled.unwrap_or(default.enabled),
+        trigger_percent: given.trigger,
+        band_percent: given.band,
+        plan_moves: given.plan_moves,
+        approvals,
+        shard_rest_ms: length_ms("rebalance.shardRest", given.shard_rest)?.unwrap_or(default.shard_rest_ms),
+        healthy_copies_min: given.healthy_copies_min.unwrap_or(default.healthy_copies_min),
+        window: given.window,
     })
 }
 
@@ -98,7 +127,12 @@ impl NamespaceService for Api {
                 policy: policy(message.policy.as_ref())?,
             };
             let id = namespace_id("id", &message.id)?;
-            Ok(CreateNamespace { id, spec }.into())
+            let create = CreateNamespace { id, spec };
+            let rebalance = rebalance_policy(message.rebalance.unwrap_or_default())?;
+            Ok(match rebalance == RebalancePolicy::default() {
+                true => create.into(),
+                false => CreateNamespaceWithRebalance { create, rebalance }.into(),
+            })
         };
         self.core.mutate(request, command).await
     }
@@ -120,13 +154,23 @@ impl NamespaceService for Api {
         &self,
         request: Request<v1::SetNamespacePolicyRequest>,
     ) -> Result<Response<v1::Namespace>, Status> {
+        let has_rebalancer = self.core.handle.view().state().mesh.feature_level() >= REBALANCER_LEVEL;
         let command = |message: v1::SetNamespacePolicyRequest| {
-            if message.policy.is_none() {
-                return Err(Error::invalid("policy", "the whole policy is needed"));
-            }
-            let policy = policy(message.policy.as_ref())?;
+            let policy = message.policy.map(|given| policy(Some(&given))).transpose()?;
+            let rebalance = message.rebalance.map(rebalance_policy).transpose()?;
             let id = namespace_id("id", &message.id)?;
-            Ok(SetNamespacePolicy { id, policy }.into())
+            match (policy, rebalance) {
+                (None, None) => Err(Error::invalid(
+                    "policy",
+                    "the whole `policy`, the whole `rebalance`, or both are needed",
+                )),
+                (Some(policy), None) => Ok(SetNamespacePolicy { id, policy }.into()),
+                // Before the upgrade is finalized, a client may still send back the defaults that it has read.
+                (Some(policy), Some(rebalance)) if !has_rebalancer && rebalance == RebalancePolicy::default() => {
+                    Ok(SetNamespacePolicy { id, policy }.into())
+                }
+                (policy, Some(rebalance)) => Ok(SetRebalancePolicy { id, policy, rebalance }.into()),
+            }
         };
         self.core.mutate(request, command).await
     }
@@ -206,8 +250,12 @@ impl Api {
             shards: before.spec.shards,
             ..spec.clone()
         };
+        let loads = self.core.rebalancer.loads().smoothed;
         let planned = move |cancellation: &ReadCancellation| {
-            reshape::target(&view.state().mesh, &before, &laid_out, &|| !cancellation.is_over()).ok_or_else(late)
+            reshape::target(&view.state().mesh, &before, &laid_out, &loads, &|| {
+                !cancellation.is_over()
+            })
+            .ok_or_else(late)
         };
         let target = self.worked_out(call, planned).await?;
         Ok(ReshapeNamespace {

@@ -1,10 +1,13 @@
 //! `PresenceService`
 
+mod hottest;
+mod shard_loads;
+
 use std::collections::BTreeMap;
 
 use proto::v1::{self, presence_service_server::PresenceService};
 use statemachine::{
-    PeerId, Revision,
+    MeshState, PeerId, Revision,
     presence::{Condition, Heard, Known, MassSilence, Report, TELEMETRY_MAX, TELEMETRY_NAME_BYTES_MAX},
     record::{Health, Peer},
 };
@@ -37,6 +40,13 @@ impl PresenceService for Api {
     ) -> Result<Response<v1::ListPresenceResponse>, Status> {
         self.answer(request, |received| self.list_presence_page(received)).await
     }
+
+    async fn list_shard_loads(
+        &self,
+        request: Request<v1::ListShardLoadsRequest>,
+    ) -> Result<Response<v1::ListShardLoadsResponse>, Status> {
+        self.answer(request, |received| self.shard_loads_page(received)).await
+    }
 }
 
 impl Api {
@@ -49,13 +59,15 @@ impl Api {
         // Before everything else: the lease counts from before this, and leadership has to be confirmed after it.
         let received_ms = handle.mesh_time_ms()?;
         let id = self.named_peer(&received)?;
-        let report = report(received.message)?;
+        let mut report = report(received.message)?;
         let view = handle.confirm_leadership(received.call.deadline).await?;
         let mesh = &view.state().mesh;
         let peer = mesh.peer(&id).ok_or_else(|| {
             Error::not_found("peer", id.as_str())
                 .hint("whoever operates the mesh registers it first: `mesh peers register`; then it is heard")
         })?;
+        let hottest_not_owned = hottest::remove_not_owned(&mut report.hottest, mesh, &id);
+        let handing_over = report.condition == Condition::HandingOver;
         let beat = self.core.presence.beat(&id, Known::of(peer), received_ms, report);
         let Some(Beat { lease_ms, next_ms }) = beat else {
             return Err(raft::Error::unavailable("this node has only begun to lead, and does not listen yet").into());
@@ -70,8 +82,16 @@ impl Api {
             next: Some(convert::duration(next_ms)),
             health: health(peer.health).into(),
             epoch: mesh.epoch().0,
+            hand_over_ended: handing_over && self.hand_over_ended(mesh, &id),
+            hottest_not_owned,
         };
         Ok(self.at(revision, answer))
+    }
+
+    /// Returns true if no shard is moving to the peer, and none can move away from it.
+    fn hand_over_ended(&self, mesh: &MeshState, peer: &PeerId) -> bool {
+        mesh.shards_coming(peer) == 0
+            && (mesh.shards_owned(peer) == 0 || self.core.presence.hand_over_is_stuck(mesh, peer))
     }
 
     /// The peer that a heartbeat names, which has to be the caller.
@@ -121,7 +141,7 @@ impl Api {
         let shown = peers
             .iter()
             .zip(&heard)
-            .map(|(peer, heard)| presence(peer, heard.as_ref(), heard.as_ref().map(ago)));
+            .map(|(peer, heard)| presence(&mesh, peer, heard.as_ref(), heard.as_ref().map(ago)));
         let (items, next_cursor) = page.fill(&self.core.pager, Some(&mesh), shown, |last| last.peer.clone());
         let answer = v1::ListPresenceResponse {
             items,
@@ -144,11 +164,14 @@ fn report(message: v1::HeartbeatRequest) -> Result<Report, Error> {
         load,
         telemetry,
         seen_revision,
+        hottest,
     } = message;
+    let hottest = hottest::parse(&hottest)?;
     let condition = match v1::presence::Condition::try_from(condition) {
         Ok(v1::presence::Condition::Unspecified | v1::presence::Condition::Ready) => Condition::Ready,
         Ok(v1::presence::Condition::Busy) => Condition::Busy,
         Ok(v1::presence::Condition::Leaving) => Condition::Leaving,
+        Ok(v1::presence::Condition::HandingOver) => Condition::HandingOver,
         Err(_) => return Err(Error::invalid("condition", "there is no such condition")),
     };
     if telemetry.len() > TELEMETRY_MAX {
@@ -164,13 +187,14 @@ fn report(message: v1::HeartbeatRequest) -> Result<Report, Error> {
     let figures = [("capacity", capacity), ("load", load), ("seenRevision", seen_revision)];
     let figures = figures
         .into_iter()
-        .chain(telemetry.values().map(|value| ("telemetry", *value)));
+        .chain(telemetry.values().map(|value| ("telemetry", *value)))
+        .chain(hottest.iter().map(|hot| ("hottest", hot.load)));
     for (field, value) in figures {
         if value > FIGURE_MAX {
-            return Err(Error::invalid(
-                field,
-                format!("{value} is over the limit of {FIGURE_MAX}"),
-            ));
+            return Err(
+                Error::invalid(field, format!("{value} is over the limit of {FIGURE_MAX}"))
+                    .hint("report the figure in a coarser unit"),
+            );
         }
     }
     Ok(Report {
@@ -179,6 +203,7 @@ fn report(message: v1::HeartbeatRequest) -> Result<Report, Error> {
         load,
         telemetry: telemetry.into_iter().collect::<BTreeMap<_, _>>(),
         seen_revision: Revision(seen_revision),
+        hottest,
     })
 }
 
@@ -202,12 +227,13 @@ fn health(health: Health) -> v1::peer::Health {
     }
 }
 
-fn presence(peer: &Peer, heard: Option<&Heard>, heard_wall_ms: Option<u64>) -> v1::Presence {
+fn presence(mesh: &MeshState, peer: &Peer, heard: Option<&Heard>, heard_wall_ms: Option<u64>) -> v1::Presence {
     let report = heard.map(|heard| &heard.report);
     let condition = report.map(|report| match report.condition {
         Condition::Ready => v1::presence::Condition::Ready,
         Condition::Busy => v1::presence::Condition::Busy,
         Condition::Leaving => v1::presence::Condition::Leaving,
+        Condition::HandingOver => v1::presence::Condition::HandingOver,
     });
     let figure = |of: fn(&Report) -> u64| report.map_or(0, of);
     v1::Presence {
@@ -223,6 +249,8 @@ fn presence(peer: &Peer, heard: Option<&Heard>, heard_wall_ms: Option<u64>) -> v
             .into_iter()
             .collect(),
         seen_revision: figure(|report| report.seen_revision.0),
+        hottest: report.map_or_else(Vec::new, |report| hottest::to_messages(&report.hottest, mesh, &peer.id)),
+        shards: u32::try_from(mesh.shards_owned(&peer.id)).unwrap_or(u32::MAX),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Values of settings as people and programs write them.
 
 use api_input::duration::ParseError;
-use statemachine::record::{SettingUnit, definition};
+use statemachine::record::{Definition, EXTRA_WEIGHT, SettingUnit, definition, weighted_scorer};
 
 use crate::Error;
 
@@ -10,11 +10,28 @@ pub(super) fn is_null(value: &prost_types::Value) -> bool {
     matches!(value.kind, Some(prost_types::value::Kind::NullValue(_)))
 }
 
+/// Returns the definition of a setting, which may be the weight of a third-party scorer.
+pub(super) fn definition_or_weight(name: &str) -> Option<&'static Definition> {
+    definition(name).or_else(|| weighted_scorer(name).map(|_| &EXTRA_WEIGHT))
+}
+
+/// Refuses a setting that is the weight of a scorer that is not registered.
+pub(super) fn check_scorer(name: &str, registered: &[String]) -> Result<(), Error> {
+    let Some(scorer) = weighted_scorer(name).filter(|scorer| !registered.iter().any(|known| known == scorer)) else {
+        return Ok(());
+    };
+    let why = format!(
+        "cannot set `{name}`: scorer `{scorer}` is not registered (registered: {})",
+        registered.join(", ")
+    );
+    Err(Error::invalid("settings", why).hint("name a registered scorer, or first run nodes that register this one"))
+}
+
 /// A setting's value as a whole number; none for null, which stands for the default.
 pub(super) fn number(name: &str, value: prost_types::Value) -> Result<Option<u64>, Error> {
     use prost_types::value::Kind as Value;
     let wrong = |why: &str| Err(Error::invalid("settings", format!("`{name}`: {why}")));
-    let Some(found) = definition(name) else {
+    let Some(found) = definition_or_weight(name) else {
         let shown: String = name.chars().take(80).flat_map(char::escape_default).collect();
         let why = format!("there is no setting `{shown}`; `mesh config list` shows which there are");
         return Err(Error::invalid("settings", why));
@@ -23,16 +40,14 @@ pub(super) fn number(name: &str, value: prost_types::Value) -> Result<Option<u64
     let one_of = || format!("one of {} is needed", choices.join(", "));
     match value.kind {
         Some(Value::NullValue(_)) => Ok(None),
-        Some(Value::StringValue(text)) if !choices.is_empty() => {
-            let text = text.trim().replace([' ', '-'], "_");
-            match choices.iter().position(|word| word.eq_ignore_ascii_case(&text)) {
-                Some(place) => Ok(Some(place as u64)),
-                None => wrong(&one_of()),
-            }
-        }
+        Some(Value::StringValue(text)) if !choices.is_empty() => match choice_index(choices, &text) {
+            Some(index) => Ok(Some(index)),
+            None => wrong(&one_of()),
+        },
         Some(_) if !choices.is_empty() => wrong(&one_of()),
         Some(Value::NumberValue(number)) => match whole(number) {
             Some(number) => Ok(Some(number)),
+            None if found.unit == SettingUnit::Permille => wrong("write a percentage as text, such as \"0.5%\""),
             None => wrong("a whole number from 0 to 2^53-1 is needed"),
         },
         Some(Value::StringValue(text)) => match typed(found.unit, text.trim()) {
@@ -43,6 +58,13 @@ pub(super) fn number(name: &str, value: prost_types::Value) -> Result<Option<u64
             wrong("a whole number is needed")
         }
     }
+}
+
+/// Returns the index of a word among `choices`. Case is ignored, and a space or a hyphen counts as an underscore.
+pub(super) fn choice_index(choices: &[&str], text: &str) -> Option<u64> {
+    let text = text.trim().replace([' ', '-'], "_");
+    let index = choices.iter().position(|word| word.eq_ignore_ascii_case(&text))?;
+    Some(index as u64)
 }
 
 /// JSON's numbers are floating-point ones: whole, and small enough to be exact.
@@ -77,15 +99,40 @@ fn typed(unit: SettingUnit, text: &str) -> Result<u64, String> {
                 .and_then(|text| text.parse().ok());
             number.ok_or_else(|| format!("`{shown}` is no whole number of percent, such as 30"))
         }
-        SettingUnit::Count | SettingUnit::Approvers => Err(format!(
+        SettingUnit::Permille => permille(text).ok_or_else(|| {
+            format!("`{shown}` is not a percentage: write at most one decimal and the sign, such as 0.5%")
+        }),
+        SettingUnit::Count | SettingUnit::Approvers | SettingUnit::Mode => Err(format!(
             "`{shown}` is no whole number: write digits alone, such as 8000"
         )),
     }
 }
 
+/// Parses a percentage with at most one significant decimal, such as `0.5%`, into thousandths.
+fn permille(text: &str) -> Option<u64> {
+    let number = text.strip_suffix('%')?.trim_end();
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let tenths = match fraction.trim_end_matches('0').as_bytes() {
+        [] => 0,
+        [digit @ b'1'..=b'9'] => u64::from(digit - b'0'),
+        _ => return None,
+    };
+    whole.parse::<u64>().ok()?.checked_mul(10)?.checked_add(tenths)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn permille_is_written_as_a_percentage() {
+        for (text, expected) in [("0.5%", 5), ("0.50 %", 5), ("2%", 20), ("10.0%", 100), ("5", 5)] {
+            assert_eq!(typed(SettingUnit::Permille, text), Ok(expected), "{text}");
+        }
+        for text in ["0.5", "0.05%", "0.55%", "-1%", "%", "1.x%", "9999999999999999999%"] {
+            typed(SettingUnit::Permille, text).unwrap_err();
+        }
+    }
 
     #[test]
     fn values_are_whole_numbers_durations_or_null() {

@@ -102,7 +102,7 @@ impl ShardService for Api {
             }
             let mesh = &view.state().mesh;
             let shard = mesh.shard(&id).ok_or_else(|| missing(mesh, &id))?;
-            Ok(self.shard(mesh.position().revision, shard, mesh.epoch()))
+            Ok(self.current_shard(mesh, shard))
         })
         .await
     }
@@ -120,7 +120,7 @@ impl ShardService for Api {
             let index = strategy::shard_of(key.as_bytes(), shards);
             let id = ShardId { namespace, index };
             let shard = mesh.shard(&id).ok_or_else(|| missing(mesh, &id))?;
-            Ok(self.shard(mesh.position().revision, shard, mesh.epoch()))
+            Ok(self.current_shard(mesh, shard))
         })
         .await
     }
@@ -274,6 +274,21 @@ impl Api {
         let mut response = self.record(revision, shard.meta.etag(), convert::shard_in(shard, epoch));
         if shard.mesh_epoch != epoch {
             // The ETag is that of the record, which a new epoch of the mesh does not change; what is shown does.
+            response.extensions_mut().insert(SkipNotModified);
+        }
+        response
+    }
+
+    /// Returns a shard with its owner's endpoints.
+    fn current_shard(&self, mesh: &MeshState, shard: &Shard) -> Response<v1::Shard> {
+        let mut response = self.shard(mesh.position().revision, shard, mesh.epoch());
+        response.get_mut().owner_endpoints = convert::owner_endpoints(mesh, shard);
+        let changed_since = |owner| {
+            let owner = mesh.peer(owner);
+            owner.is_none_or(|owner| owner.meta.changed.revision > shard.meta.changed.revision)
+        };
+        if shard.owner.as_ref().is_some_and(changed_since) {
+            // The ETag does not cover the endpoints, and the client's copy of them may be out of date.
             response.extensions_mut().insert(SkipNotModified);
         }
         response

@@ -11,7 +11,7 @@ use std::{
 
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
-use statemachine::{Hash, MeshId, Position, Recorded, Revision};
+use statemachine::{Hash, MeshId, MeshState, Position, Recorded, Revision};
 use tokio::time::Instant;
 
 use super::{frames::Event, subject::Subject};
@@ -186,8 +186,8 @@ impl Feed {
     }
 
     /// Takes the next revision in. Those who wait are not woken yet.
-    pub(crate) fn push(&self, recorded: &Recorded, previous: Hash) {
-        let event = self.subject.event(recorded, previous, &self.mesh);
+    pub(crate) fn push(&self, recorded: &Recorded, previous: Hash, current: &MeshState) {
+        let event = self.subject.event(recorded, previous, &self.mesh, current);
         let mut inner = self.inner.lock();
         inner.head = recorded.unit.position;
         if let Some(event) = event {

@@ -1,7 +1,7 @@
 //! Follows the history of the mesh for all watches of a node: one task, which takes every revision once and in order.
 
 use std::{
-    collections::{HashMap, VecDeque},
+    collections::{BTreeMap, VecDeque},
     sync::{
         Arc, Weak,
         atomic::{AtomicU32, Ordering},
@@ -71,7 +71,7 @@ struct Inner {
     /// The last revisions without a gap, each with the chain's hash before it.
     recent: VecDeque<(Arc<Recorded>, Hash)>,
     recent_bytes: usize,
-    feeds: HashMap<Vec<String>, Weak<Feed>>,
+    feeds: BTreeMap<Vec<String>, Weak<Feed>>,
 }
 
 impl Hub {
@@ -83,7 +83,7 @@ impl Hub {
                 chain: mesh.chain(),
                 recent: VecDeque::new(),
                 recent_bytes: 0,
-                feeds: HashMap::new(),
+                feeds: BTreeMap::new(),
             }),
             budget: Budget::new(backlog_bytes_max),
             recent_bytes_max: backlog_bytes_max / RECENT_SHARE,
@@ -144,7 +144,7 @@ impl Hub {
                 }
                 received = units.recv() => match received {
                     Ok(recorded) => {
-                        missed |= !self.take_all(recorded, &mut units);
+                        missed |= !self.take_all(&core, recorded, &mut units);
                         owed = owed.or(Some(woken.map_or(due, |woken| woken + WAKE_EVERY)));
                     }
                     Err(RecvError::Lagged(_)) => missed = true,
@@ -185,14 +185,14 @@ impl Hub {
     }
 
     /// Takes in a revision and what came together with it, as far as it is there. False where one does not follow.
-    fn take_all(&self, first: Arc<Recorded>, units: &mut broadcast::Receiver<Arc<Recorded>>) -> bool {
-        let mut follows = self.take(first);
+    fn take_all(&self, core: &Core, first: Arc<Recorded>, units: &mut broadcast::Receiver<Arc<Recorded>>) -> bool {
+        let mut follows = self.take(core, first);
         for _ in 1..BURST_MAX {
             if !follows {
                 break;
             }
             follows = match units.try_recv() {
-                Ok(recorded) => self.take(recorded),
+                Ok(recorded) => self.take(core, recorded),
                 Err(TryRecvError::Lagged(_)) => false,
                 // The end is seen by whoever waits for the next.
                 Err(TryRecvError::Empty | TryRecvError::Closed) => break,
@@ -208,7 +208,7 @@ impl Hub {
     }
 
     /// Takes a revision in; false where it does not follow the last one.
-    fn take(&self, recorded: Arc<Recorded>) -> bool {
+    fn take(&self, core: &Core, recorded: Arc<Recorded>) -> bool {
         let (feeds, previous) = {
             let mut inner = self.inner.lock();
             if recorded.unit.parent != inner.head {
@@ -222,8 +222,10 @@ impl Hub {
             let feeds: Vec<_> = inner.feeds.values().filter_map(Weak::upgrade).collect();
             (feeds, previous)
         };
+        // A view is published before its units are, so this one includes the revision.
+        let view = core.handle.view();
         for feed in feeds {
-            feed.push(&recorded, previous);
+            feed.push(&recorded, previous, &view.state().mesh);
         }
         true
     }
@@ -245,7 +247,7 @@ impl Hub {
             match core.history.read("watch-hub", Instant::now() + READ_WITHIN, read).await {
                 Ok(units) if units.is_empty() => return false,
                 Ok(units) => {
-                    let follows = units.into_iter().all(|(recorded, _)| self.take(recorded));
+                    let follows = units.into_iter().all(|(recorded, _)| self.take(core, recorded));
                     self.wake();
                     if !follows {
                         return false;

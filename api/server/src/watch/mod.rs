@@ -4,6 +4,7 @@
 //! encoded once; a watch itself ([`watcher::Watcher`]) holds only where it is. Who falls behind what the feed keeps reads
 //! history until it has caught up, so nothing is left out: a watch goes on without a gap or it ends and says why.
 
+mod endpoints;
 mod feed;
 mod frames;
 mod hub;

@@ -43,7 +43,7 @@ pub(crate) async fn past(
 ) -> Result<HistoryBatch, Error> {
     let limit = usize::try_from(CHUNK).unwrap_or(usize::MAX);
     if let Some(units) = hub.recent(at, limit) {
-        return Ok(selected(&feed, at, units));
+        return Ok(selected(&feed, at, units, &core.handle.view()));
     }
     let view = core.handle.view();
     let deadline = tokio::time::Instant::now() + std::time::Duration::from_millis(core.config.deadlines.request_max_ms);
@@ -60,7 +60,7 @@ pub(crate) async fn past(
                 break;
             }
             looked_at += CHUNK;
-            let more = selected(&feed, past.upto, units);
+            let more = selected(&feed, past.upto, units, &view);
             bytes += more.events.iter().map(|event| event.cost()).sum::<usize>();
             past.events.extend(more.events);
             past.upto = more.upto;
@@ -103,11 +103,11 @@ pub(crate) fn read(view: &View, after: Revision) -> Result<ChainedUnits, Error> 
     history::chained(view, first, last)
 }
 
-fn selected(feed: &Feed, after: Position, units: ChainedUnits) -> HistoryBatch {
+fn selected(feed: &Feed, after: Position, units: ChainedUnits, view: &View) -> HistoryBatch {
     let upto = units.last().map_or(after, |(recorded, _)| recorded.unit.position);
     let events = units
         .iter()
-        .filter_map(|(recorded, previous)| feed.subject.event(recorded, *previous, &feed.mesh))
+        .filter_map(|(recorded, previous)| feed.subject.event(recorded, *previous, &feed.mesh, &view.state().mesh))
         .map(Arc::new)
         .collect();
     HistoryBatch { events, upto }

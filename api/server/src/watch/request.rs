@@ -4,7 +4,7 @@ use prost_types::Duration as ProtoDuration;
 use proto::v1;
 use statemachine::record::Kind;
 
-use super::subject::{Filters, KINDS, Selection, WatchOptions, records};
+use super::subject::{Filters, KINDS, OPT_IN_KINDS, Selection, WatchOptions, records};
 use crate::{Error, read::filter};
 
 /// The selection of a request, its options that every watch has, and the settings of its [`crate::read::cursor::Filter`] as text.
@@ -52,7 +52,7 @@ pub(super) fn all(request: v1::WatchRequest, level: u32) -> ParsedRequest {
         wanted.push(*kind);
     }
     if wanted.is_empty() {
-        wanted.extend_from_slice(KINDS);
+        wanted.extend(KINDS.iter().filter(|kind| !OPT_IN_KINDS.contains(kind)));
     }
     // What has no labels, or belongs to no cluster, is not what is asked for.
     if !selector.trim().is_empty() {
@@ -177,15 +177,47 @@ pub(super) fn shards(request: v1::WatchShardsRequest) -> ParsedRequest {
         status,
         peer,
         shard,
+        follow_endpoints,
     } = request;
     let filters = Filters {
         shards: filter::Shards::new(&namespace, &owner, status, &peer, shard)?,
+        follow_endpoints,
         ..Filters::default()
     };
     let selects = records(&[Kind::Shard], filters);
     let number = shard.map(|index| index.to_string()).unwrap_or_default();
-    let key = vec![namespace, owner, status.to_string(), peer, number];
+    let mut key = vec![namespace, owner, status.to_string(), peer, number];
+    // Added only if set, so that tokens of earlier releases stay valid.
+    key.extend(follow_endpoints.then(|| "endpoints".to_owned()));
     Ok((selects, asked(token, snapshot, progress_interval), key))
+}
+
+pub(super) fn plans(request: v1::WatchRebalancePlansRequest) -> ParsedRequest {
+    let v1::WatchRebalancePlansRequest {
+        token,
+        snapshot,
+        progress_interval,
+        state,
+        id,
+    } = request;
+    let filters = Filters {
+        plans: filter::Plans::new(state)?,
+        id: id.clone(),
+        ..Filters::default()
+    };
+    let selects = records(&[Kind::Plan], filters);
+    let key = vec![state.to_string(), id];
+    Ok((selects, asked(token, snapshot, progress_interval), key))
+}
+
+pub(super) fn rebalancer(request: v1::WatchRebalancerRequest) -> ParsedRequest {
+    let v1::WatchRebalancerRequest {
+        token,
+        snapshot,
+        progress_interval,
+    } = request;
+    let selects = records(&[Kind::Rebalancer], Filters::default());
+    Ok((selects, asked(token, snapshot, progress_interval), Vec::new()))
 }
 
 pub(super) fn audit(request: v1::WatchAuditRequest) -> ParsedRequest {

@@ -5,14 +5,15 @@ use std::sync::Arc;
 use prost::Message as _;
 use proto::v1;
 use statemachine::{
-    ApprovalId, ClusterId, Epoch, MeshState, NamespaceId, OperationId, PeerId, Position, Record,
-    record::{Config, Kind, ShardId},
+    ApprovalId, ClusterId, MeshState, NamespaceId, OperationId, PeerId, PlanId, Position, Record,
+    record::{Config, Kind, Rebalancer, ShardId},
 };
 
 use super::{
     frames::{self, Event},
     subject::{KINDS, Subject},
 };
+use crate::wire::convert;
 
 /// The most records of a piece.
 const PIECE_ITEMS_MAX: usize = 500;
@@ -33,6 +34,8 @@ enum SnapshotCursor {
     Approvals(Option<ApprovalId>),
     Namespaces(Option<NamespaceId>),
     Shards(Option<ShardId>),
+    Plans(Option<PlanId>),
+    Rebalancer,
     End,
 }
 
@@ -48,35 +51,50 @@ impl SnapshotCursor {
             Some(Kind::Approval) => Self::Approvals(None),
             Some(Kind::Namespace) => Self::Namespaces(None),
             Some(Kind::Shard) => Self::Shards(None),
-            Some(Kind::Mesh | Kind::Checkpoint | Kind::Certificate | Kind::Session) | None => Self::End,
+            Some(Kind::Plan) => Self::Plans(None),
+            Some(Kind::Rebalancer) => Self::Rebalancer,
+            Some(Kind::Mesh | Kind::PlanBody | Kind::Checkpoint | Kind::Certificate | Kind::Session) | None => {
+                Self::End
+            }
         }
     }
 }
 
 /// The records of a piece.
-#[derive(Default)]
 struct Piece {
     items: Vec<v1::audit_record::Record>,
     bytes: usize,
-    /// That of the mesh, which shards are shown under.
-    epoch: Epoch,
+    /// The source of the mesh epoch and the endpoints that shards are shown with.
+    mesh: MeshState,
 }
 
 impl Piece {
     /// Adds a record where it is selected; true where the piece is full.
     fn add(&mut self, subject: &Subject, record: &Record) -> bool {
         if subject.selects(record)
-            && let Some(mut record) = api_records::record(record)
+            && let Some(mut shown) = api_records::record(record)
         {
-            if let Some(v1::audit_record::record::Record::Shard(shard)) = &mut record.record
+            if let Some(v1::audit_record::record::Record::Shard(shard)) = &mut shown.record
+                && let Record::Shard(stored) = record
                 && let Some(token) = &mut shard.token
             {
-                token.mesh_epoch = self.epoch.0;
+                token.mesh_epoch = self.mesh.epoch().0;
+                shard.owner_endpoints = convert::owner_endpoints(&self.mesh, stored);
             }
-            self.bytes += record.encoded_len();
-            self.items.push(record);
+            self.bytes += shown.encoded_len();
+            self.items.push(shown);
         }
         self.items.len() >= PIECE_ITEMS_MAX || self.bytes >= PIECE_BYTES
+    }
+
+    /// Adds records until the piece is full. Returns the record that filled it, if one did.
+    fn add_all<'a, T>(
+        &mut self,
+        subject: &Subject,
+        mut records: impl Iterator<Item = &'a Arc<T>>,
+        wrap: fn(Arc<T>) -> Record,
+    ) -> Option<&'a Arc<T>> {
+        records.find(|record| self.add(subject, &wrap(Arc::clone(record))))
     }
 }
 
@@ -93,8 +111,9 @@ impl Snapshot {
     /// The next piece, and whether it is the last.
     pub(crate) fn next(&mut self, subject: &Subject, mesh: &statemachine::MeshId) -> (Event, bool) {
         let mut piece = Piece {
-            epoch: self.mesh.epoch(),
-            ..Piece::default()
+            items: Vec::new(),
+            bytes: 0,
+            mesh: self.mesh.clone(),
         };
         while !self.fill(subject, &mut piece) {}
         let last = matches!(self.place, SnapshotCursor::End);
@@ -122,58 +141,51 @@ impl Snapshot {
         // Where to go on within the kind, where the piece is full before its end.
         let (kind, rest) = match &self.place {
             SnapshotCursor::Clusters(from) => {
-                let mut all = mesh.clusters_after(from.as_ref());
-                let full = all.find(|found| piece.add(subject, &Record::Cluster(Arc::clone(found))));
-                (
-                    Kind::Cluster,
-                    full.map(|last| SnapshotCursor::Clusters(Some(last.id.clone()))),
-                )
+                let last = piece.add_all(subject, mesh.clusters_after(from.as_ref()), Record::Cluster);
+                let rest = last.map(|last| SnapshotCursor::Clusters(Some(last.id.clone())));
+                (Kind::Cluster, rest)
             }
             SnapshotCursor::Config => {
-                if let Some(config) = mesh.record(Kind::Config, Config::ID) {
-                    piece.add(subject, &config);
+                if let Some(record) = mesh.record(Kind::Config, Config::ID) {
+                    piece.add(subject, &record);
                 }
                 (Kind::Config, None)
             }
             SnapshotCursor::Peers(from) => {
-                let mut all = mesh.peers_after(from.as_ref());
-                let full = all.find(|found| piece.add(subject, &Record::Peer(Arc::clone(found))));
-                (
-                    Kind::Peer,
-                    full.map(|last| SnapshotCursor::Peers(Some(last.id.clone()))),
-                )
+                let last = piece.add_all(subject, mesh.peers_after(from.as_ref()), Record::Peer);
+                let rest = last.map(|last| SnapshotCursor::Peers(Some(last.id.clone())));
+                (Kind::Peer, rest)
             }
             SnapshotCursor::Operations(from) => {
-                let mut all = mesh.operations_before(from.as_ref());
-                let full = all.find(|found| piece.add(subject, &Record::Operation(Arc::clone(found))));
-                (
-                    Kind::Operation,
-                    full.map(|last| SnapshotCursor::Operations(Some(last.id.clone()))),
-                )
+                let last = piece.add_all(subject, mesh.operations_before(from.as_ref()), Record::Operation);
+                let rest = last.map(|last| SnapshotCursor::Operations(Some(last.id.clone())));
+                (Kind::Operation, rest)
             }
             SnapshotCursor::Approvals(from) => {
-                let mut all = mesh.approvals_before(from.as_ref());
-                let full = all.find(|found| piece.add(subject, &Record::Approval(Arc::clone(found))));
-                (
-                    Kind::Approval,
-                    full.map(|last| SnapshotCursor::Approvals(Some(last.id.clone()))),
-                )
+                let last = piece.add_all(subject, mesh.approvals_before(from.as_ref()), Record::Approval);
+                let rest = last.map(|last| SnapshotCursor::Approvals(Some(last.id.clone())));
+                (Kind::Approval, rest)
             }
             SnapshotCursor::Namespaces(from) => {
-                let mut all = mesh.namespaces_after(from.as_ref());
-                let full = all.find(|found| piece.add(subject, &Record::Namespace(Arc::clone(found))));
-                (
-                    Kind::Namespace,
-                    full.map(|last| SnapshotCursor::Namespaces(Some(last.id.clone()))),
-                )
+                let last = piece.add_all(subject, mesh.namespaces_after(from.as_ref()), Record::Namespace);
+                let rest = last.map(|last| SnapshotCursor::Namespaces(Some(last.id.clone())));
+                (Kind::Namespace, rest)
             }
             SnapshotCursor::Shards(from) => {
-                let mut all = mesh.shards_after(from.as_ref());
-                let full = all.find(|found| piece.add(subject, &Record::Shard(Arc::clone(found))));
-                (
-                    Kind::Shard,
-                    full.map(|last| SnapshotCursor::Shards(Some(last.id.clone()))),
-                )
+                let last = piece.add_all(subject, mesh.shards_after(from.as_ref()), Record::Shard);
+                let rest = last.map(|last| SnapshotCursor::Shards(Some(last.id.clone())));
+                (Kind::Shard, rest)
+            }
+            SnapshotCursor::Plans(from) => {
+                let last = piece.add_all(subject, mesh.plans_before(from.as_ref()), Record::Plan);
+                let rest = last.map(|last| SnapshotCursor::Plans(Some(last.id.clone())));
+                (Kind::Plan, rest)
+            }
+            SnapshotCursor::Rebalancer => {
+                if let Some(record) = mesh.record(Kind::Rebalancer, Rebalancer::ID) {
+                    piece.add(subject, &record);
+                }
+                (Kind::Rebalancer, None)
             }
             SnapshotCursor::End => return true,
         };

@@ -2,9 +2,10 @@
 
 use prost_types::Duration as ProtoDuration;
 use proto::{methods::Method, v1};
-use statemachine::{Change, Hash, MeshId, Position, Record, Recorded, record::Kind};
+use statemachine::{Change, Hash, MeshId, MeshState, Position, Record, Recorded, record::Kind};
 
 use super::{
+    endpoints,
     frames::{self, Event},
     request::{self, asked, decode},
 };
@@ -26,7 +27,12 @@ pub(crate) const KINDS: &[Kind] = &[
     Kind::Approval,
     Kind::Namespace,
     Kind::Shard,
+    Kind::Plan,
+    Kind::Rebalancer,
 ];
+
+/// The kinds that are sent only if a request names them, because clients of the first release cannot read them.
+pub(super) const OPT_IN_KINDS: &[Kind] = &[Kind::Plan, Kind::Rebalancer];
 
 /// Options that every watch request has.
 #[derive(Debug)]
@@ -65,6 +71,9 @@ pub(super) struct Filters {
     pub(super) approvals: filter::Approvals,
     pub(super) namespaces: filter::Namespaces,
     pub(super) shards: filter::Shards,
+    pub(super) plans: filter::Plans,
+    /// Also send changes of owners' endpoints.
+    pub(super) follow_endpoints: bool,
     /// Only descriptors of this cluster.
     pub(super) cluster: String,
 }
@@ -103,6 +112,8 @@ impl Subject {
             "WatchApprovals" => request::approvals(decode(message)?)?,
             "WatchNamespaces" => request::namespaces(decode(message)?)?,
             "WatchShards" => request::shards(decode(message)?)?,
+            "WatchRebalancePlans" => request::plans(decode(message)?)?,
+            "WatchRebalancer" => request::rebalancer(decode(message)?)?,
             "WatchAudit" => request::audit(decode(message)?)?,
             other => return Err(Error::internal(format!("nothing is known of the watch {other}"))),
         };
@@ -149,6 +160,8 @@ impl Subject {
             approvals,
             namespaces,
             shards,
+            plans,
+            follow_endpoints: _,
             cluster,
         } = &**filters;
         if !kinds.contains(&record.kind()) || !(id.is_empty() || record.id() == *id) {
@@ -163,7 +176,10 @@ impl Subject {
             Record::Approval(approval) => approvals.selects(approval),
             Record::Namespace(namespace) => namespaces.selects(namespace),
             Record::Shard(shard) => shards.selects(shard),
+            Record::Plan(plan) => plans.selects(plan),
             Record::Config(_)
+            | Record::Rebalancer(_)
+            | Record::PlanBody(_)
             | Record::Mesh(_)
             | Record::Checkpoint(_)
             | Record::Certificate(_)
@@ -172,22 +188,37 @@ impl Subject {
     }
 
     /// What the watch is told of a revision; none where it selects nothing of it. `previous` is the audit chain's hash
-    /// before it.
-    pub(crate) fn event(&self, recorded: &Recorded, previous: Hash, mesh: &MeshId) -> Option<Event> {
+    /// before it. `current` is the state at that revision or a later one.
+    pub(crate) fn event(
+        &self,
+        recorded: &Recorded,
+        previous: Hash,
+        mesh: &MeshId,
+        current: &MeshState,
+    ) -> Option<Event> {
         let position = recorded.unit.position;
         let revision = position.revision.0;
         let bytes = match &self.selects {
-            Selection::Records { .. } => {
+            Selection::Records { filters, .. } => {
                 let changes: Vec<_> = recorded
                     .unit
                     .changes()
                     .iter()
-                    .filter_map(|change| self.change(change))
+                    .filter_map(|change| self.change(change, current))
                     .collect();
-                if changes.is_empty() {
+                let followed = if filters.follow_endpoints {
+                    recorded.unit.changes()
+                } else {
+                    &[]
+                };
+                let notices: Vec<_> = followed
+                    .iter()
+                    .filter_map(|change| endpoints::notice(change, current))
+                    .collect();
+                if changes.is_empty() && notices.is_empty() {
                     return None;
                 }
-                let message = v1::watch_message::Message::Unit(unit(recorded, changes));
+                let message = v1::watch_message::Message::Unit(unit(recorded, changes, notices));
                 frames::grpc(&v1::WatchMessage {
                     message: Some(message),
                     token: self.token(mesh, position),
@@ -248,7 +279,7 @@ impl Subject {
         Event::new(position, bytes)
     }
 
-    fn change(&self, change: &Change) -> Option<v1::watch_message::Change> {
+    fn change(&self, change: &Change, current: &MeshState) -> Option<v1::watch_message::Change> {
         use v1::watch_message::change::Type;
         let selected = |record: &Option<Record>| record.as_ref().is_some_and(|record| self.selects(record));
         let kind = match (selected(&change.before), selected(&change.after)) {
@@ -263,17 +294,23 @@ impl Subject {
             before,
             after,
         } = api_records::change(change)?;
-        Some(v1::watch_message::Change {
+        let mut shown = v1::watch_message::Change {
             r#type: kind.into(),
             kind: word,
             id,
             before,
             after,
-        })
+        };
+        endpoints::attach(&mut shown, change, current);
+        Some(shown)
     }
 }
 
-fn unit(recorded: &Recorded, changes: Vec<v1::watch_message::Change>) -> v1::watch_message::Unit {
+fn unit(
+    recorded: &Recorded,
+    changes: Vec<v1::watch_message::Change>,
+    endpoint_changes: Vec<v1::watch_message::EndpointChange>,
+) -> v1::watch_message::Unit {
     let unit = &recorded.unit;
     let origin = &unit.origin;
     v1::watch_message::Unit {
@@ -287,5 +324,6 @@ fn unit(recorded: &Recorded, changes: Vec<v1::watch_message::Change>) -> v1::wat
         proposed_at: Some(convert::time(unit.stamp.wall_ms)),
         mesh_time_ms: unit.stamp.mesh_time_ms,
         changes,
+        endpoint_changes,
     }
 }

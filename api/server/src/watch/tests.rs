@@ -8,7 +8,8 @@ use prometheus_client::metrics::counter::Counter;
 use prost::Message;
 use proto::{methods, v1};
 use statemachine::{
-    Change, Hash, MeshId, Origin, Outcome, Position, Record, Recorded, Rejection, Revision, Stamp, TimelineId, Unit,
+    Change, Hash, MeshId, MeshState, Origin, Outcome, Position, Record, Recorded, Rejection, Revision, Stamp,
+    TimelineId, Unit,
     record::{Attributes, Health, Meta, Peer, PeerStatus},
 };
 use tokio::time::Instant;
@@ -105,7 +106,12 @@ fn changes_are_told_as_the_filter_sees_them() {
     };
     let zone_b = subject("peers.watch", &request);
     let told = |before: Option<Record>, after: Option<Record>| {
-        let event = zone_b.event(&applied(5, vec![(before, after)]), Hash::default(), &mesh())?;
+        let event = zone_b.event(
+            &applied(5, vec![(before, after)]),
+            Hash::default(),
+            &mesh(),
+            &MeshState::default(),
+        )?;
         let message = decoded(&event, &zone_b);
         assert_eq!(message.revision, 5);
         match message.message {
@@ -135,7 +141,9 @@ fn changes_are_told_as_the_filter_sees_them() {
             (None, Some(peer("r", "b", 6))),
         ],
     );
-    let event = zone_b.event(&both, Hash::default(), &mesh()).unwrap();
+    let event = zone_b
+        .event(&both, Hash::default(), &mesh(), &MeshState::default())
+        .unwrap();
     let Some(v1::watch_message::Message::Unit(unit)) = decoded(&event, &zone_b).message else {
         panic!("no unit");
     };
@@ -143,9 +151,17 @@ fn changes_are_told_as_the_filter_sees_them() {
     assert_eq!(ids, ["p", "r"]);
     // What was rejected changes nothing, and is in the trail all the same.
     let rejected = recorded(7, Outcome::Rejected(Rejection::MeshNotInitialized));
-    assert!(zone_b.event(&rejected, Hash::default(), &mesh()).is_none());
+    assert!(
+        zone_b
+            .event(&rejected, Hash::default(), &mesh(), &MeshState::default())
+            .is_none()
+    );
     let trail = subject("audit.watch", &v1::WatchAuditRequest::default());
-    assert!(trail.event(&rejected, Hash::default(), &mesh()).is_some());
+    assert!(
+        trail
+            .event(&rejected, Hash::default(), &mesh(), &MeshState::default())
+            .is_some()
+    );
 }
 
 fn feed(budget: usize) -> Feed {
@@ -155,7 +171,7 @@ fn feed(budget: usize) -> Feed {
 
 fn push(feed: &Feed, revision: u64) {
     let change = vec![(None, Some(peer("p", "a", revision)))];
-    feed.push(&applied(revision, change), Hash::default());
+    feed.push(&applied(revision, change), Hash::default(), &MeshState::default());
 }
 
 fn next(feed: &Feed, key: usize, breaks: u64, revision: u64) -> FeedPoll {

@@ -1,12 +1,12 @@
 //! Converts records to the messages of the contract.
 
 use proto::v1;
-use statemachine::{Epoch, Record, record::Shard};
+use statemachine::{Epoch, MeshState, Record, record::Shard};
 
 pub(crate) use api_records::{
-    approval, audit, change, checked_duration, checkpoint, choice, cluster, cluster_phase, config, duration,
-    has_status, is_in_state, namespace, namespace_phase, operation, peer, peer_status, setting_text, shard,
-    shard_status, time, version_vector,
+    approval, audit, change, checked_duration, checkpoint, choice, cluster, cluster_phase, config, duration, guardrail,
+    has_status, is_in_state, namespace, namespace_phase, operation, peer, peer_load, peer_status, plan, plan_head,
+    plan_state, rebalancer, setting_text, shard, shard_status, time, version_vector,
 };
 
 /// A shard under the token that it has in this epoch of the mesh. Its record has the epoch in which it changed last.
@@ -18,10 +18,37 @@ pub(crate) fn shard_in(found: &Shard, epoch: Epoch) -> v1::Shard {
     shown
 }
 
+/// Returns the endpoints of a shard's owner; empty if it has no owner.
+pub(crate) fn owner_endpoints(mesh: &MeshState, shard: &Shard) -> Vec<String> {
+    let owner = shard.owner.as_ref().and_then(|owner| mesh.peer(owner));
+    owner.map(|owner| owner.spec.endpoints.clone()).unwrap_or_default()
+}
+
 /// A message that answers a mutation or a read of one record.
 pub(crate) trait FromRecord: Sized {
     /// The message of a record; none where the record is of another kind.
     fn from_record(record: &Record) -> Option<Self>;
+
+    /// Converts a record whose body is stored as a second record.
+    fn from_head_and_body(head: &Record, _body: &Record) -> Option<Self> {
+        Self::from_record(head)
+    }
+}
+
+impl FromRecord for v1::RebalancePlan {
+    fn from_record(record: &Record) -> Option<Self> {
+        match record {
+            Record::Plan(found) => Some(plan_head(found)),
+            _ => None,
+        }
+    }
+
+    fn from_head_and_body(head: &Record, body: &Record) -> Option<Self> {
+        match (head, body) {
+            (Record::Plan(head), Record::PlanBody(stored)) => Some(plan(head, &stored.body)),
+            _ => None,
+        }
+    }
 }
 
 impl FromRecord for v1::Peer {

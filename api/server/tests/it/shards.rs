@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use crate::world::{ADMIN, OBSERVE, OPERATE, READ, World};
 
 /// Commits a command as a controller does.
-async fn propose(world: &World, command: Command) {
+pub async fn propose(world: &World, command: Command) {
     let request = statemachine::Request {
         origin: Origin::system("test", NodeId(1), 0),
         conditions: Default::default(),
@@ -27,7 +27,7 @@ async fn propose(world: &World, command: Command) {
     };
 }
 
-async fn get(world: &World, path: &str) -> Value {
+pub async fn get(world: &World, path: &str) -> Value {
     world.call(READ, "GET", path, None).await.expect(200)
 }
 
@@ -71,7 +71,7 @@ async fn namespace(world: &World, id: &str, owners: &[&str], shards: u32) {
 }
 
 /// Four peers in two zones, two namespaces of 12 and 6 shards.
-async fn populated() -> World {
+pub async fn populated() -> World {
     let world = World::one().await;
     for (id, zone, tier) in [
         ("p1", "a", "gold"),
@@ -105,7 +105,7 @@ async fn listed(world: &World, query: &str) -> Vec<Value> {
     }
 }
 
-async fn hold(world: &World, shard: &str, verb: &str) -> Value {
+pub async fn hold(world: &World, shard: &str, verb: &str) -> Value {
     post(
         world,
         OPERATE,

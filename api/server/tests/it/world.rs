@@ -23,13 +23,15 @@ use raft::{
 };
 use serde_json::{Value, json};
 use statemachine::{
-    InitMesh, NodeId, Origin, PeerId, Refusal, TimelineId,
+    InitMesh, MeshState, NodeId, Origin, PeerId, Refusal, TimelineId,
     presence::{Heard, Known, MassSilence, Report, Table, Terms},
     record::Overrides,
 };
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint};
+
+use crate::planner::Planner;
 
 pub const ADMIN: &str = "mesh.admin";
 pub const OPERATE: &str = "mesh.operate";
@@ -116,6 +118,12 @@ impl Presence for Listening {
         peers.iter().map(|peer| table.heard(peer).cloned()).collect()
     }
 
+    fn hand_over_is_stuck(&self, mesh: &MeshState, peer: &PeerId) -> bool {
+        let table = self.0.lock();
+        let condition = |other: &PeerId| table.heard(other).map(|heard| heard.report.condition);
+        statemachine::plan::hand_over::is_stuck(mesh, peer, condition)
+    }
+
     fn mass_silence(&self) -> Option<MassSilence> {
         None
     }
@@ -140,6 +148,11 @@ impl World {
     }
 
     pub async fn new(count: u64, config: Config) -> Self {
+        Self::at_level(count, config, statemachine::FEATURE_LEVEL).await
+    }
+
+    /// Starts a cluster whose mesh is at a feature level.
+    pub async fn at_level(count: u64, config: Config, feature_level: u32) -> Self {
         let network = Network::default();
         let key = Ed25519KeyPair::generate().unwrap();
         let mut world = Self {
@@ -170,7 +183,7 @@ impl World {
             cluster: testing::identity(1).cluster,
             timeline: TimelineId(7),
             settings: Overrides::new(),
-            feature_level: statemachine::FEATURE_LEVEL,
+            feature_level,
         };
         let request = statemachine::Request {
             origin: Origin::system("init", NodeId(1), 0),
@@ -194,6 +207,7 @@ impl World {
         let stop = CancellationToken::new();
         let uri = identity.uri_of(identity.node);
         let auth = Authenticator::new(identity.mesh.clone(), identity.cluster.clone(), &self.auth_config()).unwrap();
+        let presence = Arc::new(Listening::default());
         let parts = Parts {
             cluster: identity.cluster.clone(),
             handle: handle.clone(),
@@ -202,7 +216,11 @@ impl World {
             dial: self.network.dialer(Some(&uri)),
             refusals: Arc::clone(&refusals) as _,
             facts: Arc::clone(&facts) as _,
-            presence: Arc::new(Listening::default()),
+            presence: Arc::clone(&presence) as _,
+            rebalancer: Arc::new(Planner {
+                handle: handle.clone(),
+                presence,
+            }),
             registry: Default::default(),
             threads: Threads::Own,
             config,
@@ -245,8 +263,13 @@ impl World {
 
     /// A token of `alice` with one scope, good for an hour.
     pub fn token(&self, scope: &str) -> String {
+        self.token_of("alice", scope)
+    }
+
+    /// Returns a token of a subject with one scope, valid for an hour.
+    pub fn token_of(&self, subject: &str, scope: &str) -> String {
         let now_s = SystemClock::default().wall_ms() / 1000;
-        self.sign(&json!({ "iss": "tests", "aud": "m1", "sub": "alice", "exp": now_s + 3600, "scope": scope }))
+        self.sign(&json!({ "iss": "tests", "aud": "m1", "sub": subject, "exp": now_s + 3600, "scope": scope }))
     }
 
     pub fn sign(&self, claims: &Value) -> String {

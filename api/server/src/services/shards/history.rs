@@ -1,19 +1,29 @@
 //! What became of a shard.
 
+use std::sync::Arc;
+
 use proto::v1::{self, list_shard_history_response::Entry};
+use raft::View;
 use statemachine::{
     MeshState, OperationId, Record, Recorded, Revision,
-    record::{Kind, Shard},
+    record::{Cause, Kind, Plan, Shard, ShardId},
 };
 use tonic::Response;
 
 use super::{missing, shard_id};
 use crate::{
     Error,
-    read::{cursor::Filter, history::ReadCancellation, paging::Page},
+    read::{
+        cursor::Filter,
+        history::{ReadCancellation, changed},
+        paging::Page,
+    },
     services::{Api, ServiceRequest},
     wire::convert,
 };
+
+/// The most changes of a shard that are searched for the beginning of its move.
+const MOVE_CHANGES_MAX: usize = 16;
 
 impl Api {
     pub(super) async fn shard_history_page(
@@ -44,13 +54,21 @@ impl Api {
             ),
         };
         let (view, most) = (page.view.clone(), page.limit.saturating_add(1));
+        let wanted = shard.clone();
         let read = move |cancellation: &ReadCancellation| {
             let mut entries = Vec::new();
             for revision in view.changes_before(Kind::Shard, &id, below, most)? {
                 if cancellation.is_over() {
                     return Err(crate::read::history::late());
                 }
-                entries.extend(view.unit(revision)?.as_deref().and_then(|unit| entry(unit, &id)));
+                let Some(recorded) = view.unit(revision)? else { continue };
+                let Some(mut entry) = entry(&recorded, &id) else {
+                    continue;
+                };
+                if let Some(plan) = plan_of(&view, &recorded, &id)? {
+                    name_plan(&mut entry, &plan, &wanted, &view.state().mesh);
+                }
+                entries.push(entry);
             }
             Ok(entries)
         };
@@ -84,23 +102,77 @@ fn explain(entry: &mut Entry, mesh: &MeshState) {
     let Some(operation) = id.and_then(|id| mesh.operation(&id)) else {
         return;
     };
-    entry.asked_by.clone_from(&operation.actor);
-    for (own, its) in [
-        (&mut entry.reason, &operation.reason),
-        (&mut entry.ticket, &operation.ticket),
-    ] {
+    attribute(entry, &operation.actor, &operation.reason, &operation.ticket);
+}
+
+/// Names the requester of a change, and adds the request's reason and ticket unless the change has its own.
+fn attribute(entry: &mut Entry, requester: &str, reason: &str, ticket: &str) {
+    requester.clone_into(&mut entry.asked_by);
+    for (own, requested) in [(&mut entry.reason, reason), (&mut entry.ticket, ticket)] {
         if own.is_empty() {
-            own.clone_from(its);
+            requested.clone_into(own);
         }
     }
+}
+
+fn name_plan(entry: &mut Entry, plan: &Plan, shard: &ShardId, mesh: &MeshState) {
+    entry.plan = plan.id.to_string();
+    attribute(
+        entry,
+        plan.requester().unwrap_or(&plan.actor),
+        &plan.reason,
+        &plan.ticket,
+    );
+    if let Some(body) = mesh.plan_body(&plan.id) {
+        let found = body
+            .moves
+            .iter()
+            .zip(body.whys())
+            .find(|(planned, _)| planned.shard == *shard);
+        entry.why = found.map(|(_, why)| why).unwrap_or_default();
+    }
+}
+
+/// Returns the plan whose move of a shard began, went on or ended in a unit.
+///
+/// A move does not store its plan. The unit that began it holds the plan's head, also after the plan was dropped.
+fn plan_of(view: &View, recorded: &Recorded, id: &str) -> Result<Option<Arc<Plan>>, Error> {
+    if let Some(plan) = advanced_plan(recorded) {
+        return Ok(Some(plan));
+    }
+    let (before, after) = shard_change(recorded, id).unwrap_or_default();
+    let moving = after.into_iter().chain(before).find_map(|shard| shard.moving.as_ref());
+    if moving.is_none_or(|moving| moving.cause != Cause::Balanced) {
+        return Ok(None);
+    }
+    for revision in view.changes_before(Kind::Shard, id, recorded.unit.position.revision, MOVE_CHANGES_MAX)? {
+        if let Some(plan) = view.unit(revision)?.as_deref().and_then(advanced_plan) {
+            return Ok(Some(plan));
+        }
+    }
+    Ok(None)
+}
+
+/// Returns the plan whose next moves a unit began.
+fn advanced_plan(recorded: &Recorded) -> Option<Arc<Plan>> {
+    let (_, id) = recorded.unit.target.split_once('/')?;
+    match changed(recorded, Kind::Plan, id)? {
+        Record::Plan(plan) => Some(plan),
+        _ => None,
+    }
+}
+
+/// Returns a shard before and after a unit; none if the unit did not change it.
+fn shard_change<'a>(recorded: &'a Recorded, id: &str) -> Option<(Option<&'a Shard>, Option<&'a Shard>)> {
+    let mut all = recorded.unit.changes().iter();
+    let change = all.find(|change| change.key().is_some_and(|(kind, of)| kind == Kind::Shard && of == id))?;
+    Some((shard(change.before.as_ref()), shard(change.after.as_ref())))
 }
 
 /// What a revision made of a shard.
 fn entry(recorded: &Recorded, id: &str) -> Option<Entry> {
     let unit = &recorded.unit;
-    let mut changes = unit.changes().iter();
-    let change = changes.find(|change| change.key().is_some_and(|(kind, of)| kind == Kind::Shard && of == id))?;
-    let (before, after) = (shard(change.before.as_ref()), shard(change.after.as_ref()));
+    let (before, after) = shard_change(recorded, id)?;
     let owner = before.and_then(|before| before.owner.as_ref());
     let of = |shard: Option<&Shard>| {
         let moving = shard?.moving.as_ref()?;
@@ -123,6 +195,8 @@ fn entry(recorded: &Recorded, id: &str) -> Option<Entry> {
         shard: after.map(convert::shard),
         operation: operation.unwrap_or_default(),
         asked_by: String::new(),
+        plan: String::new(),
+        why: String::new(),
     })
 }
 

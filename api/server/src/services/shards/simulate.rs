@@ -1,5 +1,5 @@
 //! What a change would move, held against the guardrails and the limits. Nothing is done, and nothing of it is on the write
-//! path: any node plays it on its own view.
+//! path: a node plays it on its own view. Only the leader knows the peers' load.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,7 +11,9 @@ use proto::{
     v1::{self, simulate_shards_response::Guardrail},
 };
 use statemachine::{
-    MeshState, NamespaceId, PeerId, percent,
+    MeshState, NamespaceId, PeerId,
+    load::Loads,
+    percent,
     plan::{drain_peers, simulate},
     record::{HandOff, Namespace, ShardId},
 };
@@ -179,7 +181,8 @@ impl Api {
         let asked = SimulationRequest::of(message)?;
         let view = self.viewed(&headers, &call).await?;
         let revision = view.position().revision;
-        let play = move |cancellation: &ReadCancellation| play(&view.state().mesh, &asked, cancellation);
+        let loads = self.core.rebalancer.loads().smoothed;
+        let play = move |cancellation: &ReadCancellation| play(&view.state().mesh, &loads, &asked, cancellation);
         let answer = v1::SimulateShardsResponse {
             revision: revision.0,
             ..self.worked_out(&call, play).await?
@@ -190,6 +193,7 @@ impl Api {
 
 fn play(
     mesh: &MeshState,
+    loads: &Loads,
     asked: &SimulationRequest,
     cancellation: &ReadCancellation,
 ) -> Result<v1::SimulateShardsResponse, Error> {
@@ -197,7 +201,7 @@ fn play(
         existing(mesh, id)?;
     }
     let mut played = ScenarioResult::default();
-    let stage = simulate::Stage::new(mesh, &asked.scenario)?;
+    let mut stage = simulate::Stage::new(mesh, &asked.scenario, loads)?;
     for id in asked_about(mesh, asked.namespace.as_ref()) {
         let namespace = existing(mesh, &id)?;
         let simulation = stage

@@ -1,0 +1,241 @@
+//! `RebalanceService`
+
+use proto::v1::{self, rebalance_service_server::RebalanceService};
+use raft::Consistency;
+use statemachine::{
+    ApprovePlan, CancelPlan, Command, CreatePlan, MeshState, PausePlan, PeerId, PlanId, RejectPlan, Rejection,
+    ResumePlan, RollbackPlan,
+    rebalance::control::Explanation,
+    record::{Kind, PlanBody, PlanPurpose, RebalanceMode, Rebalancer},
+};
+use tonic::{Request, Response, Status};
+
+use super::{Api, ServiceRequest, approvals::scope, namespaces::namespace_id};
+use crate::{
+    Error,
+    call::Call,
+    mutate::Mutation,
+    read::{cursor::Filter, filter, paging::Page},
+    wire::{convert, headers::SkipNotModified},
+};
+
+/// The feature level that the rebalancer needs.
+pub(crate) const REBALANCER_LEVEL: u32 = 3;
+
+type PlanResponse = Result<Response<v1::RebalancePlan>, Status>;
+
+#[tonic::async_trait]
+impl RebalanceService for Api {
+    async fn list_rebalance_plans(
+        &self,
+        request: Request<v1::ListRebalancePlansRequest>,
+    ) -> Result<Response<v1::ListRebalancePlansResponse>, Status> {
+        self.answer(request, |received| self.list_plans_page(received)).await
+    }
+
+    async fn get_rebalance_plan(&self, request: Request<v1::GetRebalancePlanRequest>) -> PlanResponse {
+        self.answer(
+            request,
+            async |received: ServiceRequest<v1::GetRebalancePlanRequest>| {
+                let id = plan_id("id", &received.message.id)?;
+                let view = self.view(&received).await?;
+                let mesh = &view.state().mesh;
+                let found = mesh.plan(&id).zip(mesh.plan_body(&id));
+                let (plan, body) = found.ok_or_else(|| Error::not_found(Kind::Plan.word(), id.as_str()))?;
+                Ok(self.record(mesh.position().revision, plan.meta.etag(), convert::plan(plan, body)))
+            },
+        )
+        .await
+    }
+
+    async fn create_rebalance_plan(&self, request: Request<v1::CreateRebalancePlanRequest>) -> PlanResponse {
+        let call = Call::of(&request)?;
+        // A retry drafts again, perhaps other moves. Apply recognizes it by its request, and the first plan is returned.
+        let drafted = self.draft_plan(&call, &request.get_ref().namespace).await;
+        self.core.mutate(request, |_| Ok(drafted?.into())).await
+    }
+
+    async fn approve_rebalance_plan(&self, request: Request<v1::ApproveRebalancePlanRequest>) -> PlanResponse {
+        let scope = scope(&request)?;
+        self.change_plan(request, |message| message.id, |id| ApprovePlan { id, scope })
+            .await
+    }
+
+    async fn reject_rebalance_plan(&self, request: Request<v1::RejectRebalancePlanRequest>) -> PlanResponse {
+        let scope = scope(&request)?;
+        self.change_plan(request, |message| message.id, |id| RejectPlan { id, scope })
+            .await
+    }
+
+    async fn cancel_rebalance_plan(&self, request: Request<v1::CancelRebalancePlanRequest>) -> PlanResponse {
+        self.change_plan(request, |message| message.id, |id| CancelPlan { id })
+            .await
+    }
+
+    async fn pause_rebalance_plan(&self, request: Request<v1::PauseRebalancePlanRequest>) -> PlanResponse {
+        self.change_plan(request, |message| message.id, |id| PausePlan { id })
+            .await
+    }
+
+    async fn resume_rebalance_plan(&self, request: Request<v1::ResumeRebalancePlanRequest>) -> PlanResponse {
+        self.change_plan(request, |message| message.id, |id| ResumePlan { id })
+            .await
+    }
+
+    async fn rollback_rebalance_plan(&self, request: Request<v1::RollbackRebalancePlanRequest>) -> PlanResponse {
+        self.change_plan(request, |message| message.id, |id| RollbackPlan { id })
+            .await
+    }
+
+    async fn get_rebalancer(
+        &self,
+        request: Request<v1::GetRebalancerRequest>,
+    ) -> Result<Response<v1::Rebalancer>, Status> {
+        self.answer(request, async |received: ServiceRequest<v1::GetRebalancerRequest>| {
+            let view = self.view(&received).await?;
+            let mesh = &view.state().mesh;
+            check_level(mesh)?;
+            let mode = |value| RebalanceMode::of(value).word().to_owned();
+            let shown = v1::Rebalancer {
+                mode: mode(mesh.settings().rebalance_mode),
+                newcomers: mode(mesh.settings().rebalance_newcomers),
+                ..convert::rebalancer(mesh.rebalancer().unwrap_or(&Rebalancer::default()))
+            };
+            let mut response = self.at(mesh.position().revision, shown);
+            // The record's ETag does not cover the modes.
+            response.extensions_mut().insert(SkipNotModified);
+            Ok(response)
+        })
+        .await
+    }
+
+    async fn explain_rebalancer(
+        &self,
+        request: Request<v1::ExplainRebalancerRequest>,
+    ) -> Result<Response<v1::RebalancerExplanation>, Status> {
+        self.answer(request, |received| self.explain_moves(received)).await
+    }
+}
+
+impl Api {
+    async fn list_plans_page(
+        &self,
+        received: ServiceRequest<v1::ListRebalancePlansRequest>,
+    ) -> Result<Response<v1::ListRebalancePlansResponse>, Error> {
+        let v1::ListRebalancePlansRequest { limit, cursor, state } = &received.message;
+        let wanted = filter::Plans::new(*state)?;
+        let filter = Filter::new("ListRebalancePlans", &[&state.to_string()]);
+        let view = self.view(&received).await?;
+        let page = Page::begin(&self.core.pager, view, *limit, cursor, filter)?;
+        let before = page.after.as_deref().map(|last| plan_id("cursor", last)).transpose()?;
+        let mesh = page.mesh(&self.core.pager, &received.call).await?;
+        let matching = mesh.plans_before(before.as_ref()).filter(|plan| wanted.selects(plan));
+        let heads = matching.map(|plan| convert::plan_head(plan));
+        let (items, next_cursor) = page.fill(&self.core.pager, Some(&mesh), heads, |last| last.id.clone());
+        let response = v1::ListRebalancePlansResponse {
+            items,
+            next_cursor,
+            revision: page.revision().0,
+            epoch: mesh.epoch().0,
+            version_vector: convert::version_vector(&mesh),
+        };
+        Ok(self.page(&page, response))
+    }
+
+    /// Runs the leader's planner, and returns the command that stores its plan.
+    async fn draft_plan(&self, call: &Call, namespace: &str) -> Result<CreatePlan, Error> {
+        let namespace = (!namespace.is_empty())
+            .then(|| namespace_id("namespace", namespace))
+            .transpose()?;
+        self.require_rebalancer(call).await?;
+        self.require_leadership()?;
+        let view = self.core.handle.read(Consistency::Linearizable, call.deadline).await?;
+        let body = match &namespace {
+            // Apply refuses this, so that the refusal is audited and a dry run shows the failed check.
+            Some(id) if view.state().mesh.namespace(id).is_none() => PlanBody::default(),
+            Some(_) | None => self.core.rebalancer.draft(namespace.clone(), call.deadline).await??,
+        };
+        Ok(CreatePlan {
+            purpose: PlanPurpose::Load,
+            namespace,
+            body,
+        })
+    }
+
+    /// Carries out a request about an existing plan.
+    async fn change_plan<R: Mutation, C: Into<Command>>(
+        &self,
+        request: Request<R>,
+        id_of: fn(R) -> String,
+        command: impl FnOnce(PlanId) -> C,
+    ) -> PlanResponse {
+        let call = Call::of(&request)?;
+        let available = self.require_rebalancer(&call).await;
+        let command = |message| {
+            available?;
+            Ok(command(plan_id("id", &id_of(message))?).into())
+        };
+        self.core.mutate(request, command).await
+    }
+
+    async fn explain_moves(
+        &self,
+        received: ServiceRequest<v1::ExplainRebalancerRequest>,
+    ) -> Result<Response<v1::RebalancerExplanation>, Error> {
+        let peer = &received.message.peer;
+        let peer = (!peer.is_empty()).then(|| PeerId::new(peer)).transpose();
+        let peer = peer.map_err(|error| Error::invalid("peer", error.to_string()))?;
+        let view = self.view(&received).await?;
+        let mesh = &view.state().mesh;
+        check_level(mesh)?;
+        self.require_leadership()?;
+        if let Some(id) = peer.as_ref().filter(|id| mesh.peer(id).is_none()) {
+            return Err(Error::not_found("peer", id.as_str()));
+        }
+        let found = self.core.rebalancer.explain(peer, received.call.deadline).await?;
+        Ok(self.at(mesh.position().revision, explanation(found)))
+    }
+
+    /// Refuses below the rebalancer's feature level. A follower refuses too, because its leader may not know the RPC.
+    async fn require_rebalancer(&self, call: &Call) -> Result<(), Error> {
+        if check_level(&self.core.handle.view().state().mesh).is_ok() {
+            return Ok(());
+        }
+        // This node may not have applied the upgrade yet.
+        let view = self.core.handle.read(Consistency::Linearizable, call.deadline).await?;
+        check_level(&view.state().mesh)
+    }
+
+    fn require_leadership(&self) -> Result<(), Error> {
+        match self.core.leads() {
+            true => Ok(()),
+            false => Err(Error::not_leader(self.core.leader().as_ref())),
+        }
+    }
+}
+
+fn plan_id(field: &str, text: &str) -> Result<PlanId, Error> {
+    PlanId::new(text).map_err(|error| Error::invalid(field, error.to_string()))
+}
+
+fn check_level(mesh: &MeshState) -> Result<(), Error> {
+    let (needed, current) = (REBALANCER_LEVEL, mesh.feature_level());
+    match current >= needed {
+        true => Ok(()),
+        false => Err(Rejection::FeatureLevelTooLow { needed, current }.into()),
+    }
+}
+
+fn explanation(found: Explanation) -> v1::RebalancerExplanation {
+    v1::RebalancerExplanation {
+        summary: found.summary,
+        state: found.state.word().to_owned(),
+        plan: found.plan.map(|id| id.to_string()).unwrap_or_default(),
+        peers: found.peers.iter().map(convert::peer_load).collect(),
+        guardrails: found.guardrails.iter().map(convert::guardrail).collect(),
+        scorers: found.scorers,
+        band_percent: found.band_percent,
+        trigger_percent: found.trigger_percent,
+        moves: found.moves,
+    }
+}

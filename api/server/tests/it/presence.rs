@@ -1,0 +1,133 @@
+//! Load and hand-over in heartbeats, and the reads that show them.
+
+use raft::{env::Clock as _, testing::SystemClock};
+use serde_json::{Value, json};
+use statemachine::{ObservePeers, PeerId, record::Health};
+
+use crate::{
+    shards::{get, hold, populated, propose},
+    world::{Answer, READ, World},
+};
+
+/// Returns four live peers. `p2` owns shards 1, 5 and 9 of `orders`.
+async fn alive() -> World {
+    let world = populated().await;
+    let seen = ["p1", "p2", "p3", "p4"].map(|id| (PeerId::new(id).unwrap(), Health::Unknown, Health::Alive));
+    propose(&world, ObservePeers { seen: seen.into() }.into()).await;
+    world
+}
+
+async fn beat(world: &World, peer: &str, body: Value) -> Answer {
+    let expiry = SystemClock::default().wall_ms() / 1000 + 3600;
+    let subject = format!("spiffe://m1/peer/{peer}");
+    let claims = json!({ "iss": "tests", "aud": "m1", "sub": subject, "exp": expiry, "scope": "mesh.peer" });
+    let path = format!("/meshkit/peers/{peer}:heartbeat");
+    let mut request = world.request(READ, "POST", &path, Some(body), &[]);
+    let bearer = format!("Bearer {}", world.sign(&claims));
+    request.headers_mut().insert("authorization", bearer.parse().unwrap());
+    world.h1(1, None, request).await
+}
+
+fn hot(shard: u32, load: u64) -> Value {
+    json!({ "namespace": "orders", "shard": shard, "load": load })
+}
+
+/// Reads all pages of shard loads, as `[shard, load, measured]`.
+async fn loads(world: &World, query: &str) -> Vec<Value> {
+    let (mut rows, mut cursor) = (Vec::new(), String::new());
+    loop {
+        let page = get(world, &format!("/meshkit/shards:loads?limit=2&cursor={cursor}{query}")).await;
+        let items = page["items"].as_array().unwrap().iter();
+        rows.extend(items.map(|item| json!([item["shard"], item["load"], item["measured"]])));
+        cursor = page["nextCursor"].as_str().unwrap().to_owned();
+        if cursor.is_empty() {
+            return rows;
+        }
+    }
+}
+
+#[tokio::test]
+async fn hottest_entries_for_shards_of_others_are_ignored_and_the_lease_is_renewed() {
+    let world = alive().await;
+    let hottest = [hot(1, 20), hot(0, 9_000), hot(5, 70), hot(99, 1)];
+    let response = beat(
+        &world,
+        "p2",
+        json!({ "capacity": 500, "load": 100, "hottest": hottest }),
+    )
+    .await;
+    let response = response.expect(200);
+    assert_eq!(response["lease"], "10s");
+    assert_eq!(response["hottestNotOwned"], json!(["orders/0", "orders/99"]));
+    let presence = &get(&world, "/meshkit/presence").await["items"][1];
+    assert_eq!(presence["hottest"], json!([hot(5, 70), hot(1, 20)]));
+    assert_eq!(presence["shards"], 3);
+    let rows = loads(&world, "&namespace=orders&shards=0&shards=9").await;
+    assert_eq!(json!(rows), json!([[0, null, false], [9, 10, false]]));
+}
+
+#[tokio::test]
+async fn malformed_hottest_is_refused_with_a_hint_and_changes_nothing() {
+    let world = alive().await;
+    let many = |count| (0..count).map(|shard| hot(shard, 1)).collect::<Value>();
+    let body = json!({ "load": 7, "hottest": many(16) });
+    beat(&world, "p2", body).await.expect(200);
+    for (hottest, hint) in [
+        (many(17), "only the heaviest"),
+        (json!([hot(1, 1), hot(1, 2)]), "one entry per shard"),
+        (json!([{ "shard": 1 }]), "namespace"),
+        (json!([{ "namespace": "orders", "load": u64::MAX.to_string() }]), "unit"),
+    ] {
+        let response = beat(&world, "p2", json!({ "load": 8, "hottest": hottest })).await;
+        let problem = response.refused(400, "invalid_argument");
+        assert!(problem["hint"].as_str().unwrap().contains(hint), "{problem}");
+    }
+    assert_eq!(get(&world, "/meshkit/presence").await["items"][1]["load"], 7);
+}
+
+#[tokio::test]
+async fn shard_loads_split_the_rest_evenly_and_need_a_capacity() {
+    let world = alive().await;
+    let body = json!({ "capacity": 500, "load": 100, "hottest": [hot(5, 70)] });
+    beat(&world, "p2", body).await.expect(200);
+    beat(&world, "p1", json!({ "load": 100 })).await.expect(200);
+    let rows = loads(&world, "&namespace=orders&shards=9&shards=5&shards=1&shards=0").await;
+    let expected = json!([[0, null, false], [1, 15, false], [5, 70, true], [9, 15, false]]);
+    assert_eq!(json!(rows), expected);
+    assert_eq!(loads(&world, "&namespace=orders").await.len(), 12);
+    assert_eq!(loads(&world, "").await.len(), 18);
+    for (query, status, code) in [
+        ("shards=1", 400, "invalid_argument"),
+        ("namespace=no", 404, "not_found"),
+    ] {
+        let path = format!("/meshkit/shards:loads?{query}");
+        world.call(READ, "GET", &path, None).await.refused(status, code);
+    }
+}
+
+#[tokio::test]
+async fn hand_over_keeps_the_lease_and_ends_if_no_shard_can_move() {
+    let world = alive().await;
+    let report = async |peer, condition| beat(&world, peer, json!({ "condition": condition })).await.expect(200);
+    for peer in ["p1", "p3", "p4"] {
+        report(peer, "READY").await;
+    }
+    let response = report("p2", "HANDING_OVER").await;
+    assert_eq!(response["lease"], "10s");
+    assert_eq!(response["handOverEnded"], false);
+    let presence = get(&world, "/meshkit/presence").await;
+    assert_eq!(presence["items"][1]["condition"], "HANDING_OVER");
+
+    for shard in ["orders/1", "orders/5", "orders/9"] {
+        hold(&world, shard, "pause").await;
+    }
+    assert_eq!(report("p2", "HANDING_OVER").await["handOverEnded"], true);
+
+    report("p3", "LEAVING").await;
+    assert_eq!(report("p1", "HANDING_OVER").await["handOverEnded"], false);
+    assert_eq!(report("p4", "HANDING_OVER").await["handOverEnded"], true);
+
+    world.register("empty").await;
+    assert_eq!(report("empty", "READY").await["handOverEnded"], false);
+    assert_eq!(report("empty", "HANDING_OVER").await["handOverEnded"], true);
+}
