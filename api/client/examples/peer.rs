@@ -1,60 +1,87 @@
-//! A data-plane peer that takes part: run it with the environment of `mesh` and the peer's own token (`meshkit-node certs
-//! token --peer rs-peer`), and its id as argument. The peer has to be registered. Ends after a minute, or with Ctrl-C.
+//! A data-plane peer that logs what it does with its shards.
+//!
+//! Register the peer, then run this with its id as the argument, the environment of `mesh`, and the peer's own token
+//! (`meshkit-node certs token --peer rs-peer`). It hands its shards over and exits on SIGTERM, on Ctrl-C, or after ten minutes.
 
 #![allow(clippy::print_stdout, reason = "it is what an example does")]
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, UNIX_EPOCH},
+};
 
 use api_client::{
     Client, Context, Peer,
     context::Environment,
-    peer::{Duty, Report, ShardKey, Why},
+    peer::{Duty, Owner, Serving, ShardKey, Why},
     shards::Token,
 };
 use futures::{FutureExt as _, future::BoxFuture};
 use meshkit_api_client as api_client;
+use tokio::signal::unix::{SignalKind, signal};
 
-/// What the program does with its shards: here, it says so.
-struct Says;
+/// Prints an event after the time in microseconds since 1970.
+fn log(event: &str) {
+    println!("{} {event}", UNIX_EPOCH.elapsed().unwrap_or_default().as_micros());
+}
 
-impl Duty for Says {
+struct Logger;
+
+impl Duty for Logger {
     fn prepare(&self, shard: &ShardKey) -> BoxFuture<'static, Result<(), String>> {
-        println!("prepare {shard}");
+        log(&format!("prepare {shard}"));
         // Read its data; an error gives the move up.
         async { Ok(()) }.boxed()
     }
 
+    fn prepare_from(&self, shard: &ShardKey, owner: Option<&Owner>) -> BoxFuture<'static, Result<(), String>> {
+        let Some(owner) = owner else {
+            return self.prepare(shard);
+        };
+        log(&format!("copy {shard} {} {}", owner.id, owner.endpoints.join(",")));
+        // Copy warm state from the owner, which still serves the shard.
+        async { Ok(()) }.boxed()
+    }
+
     fn abandon(&self, shard: &ShardKey) {
-        println!("abandon {shard}");
+        log(&format!("abandon {shard}"));
     }
 
     fn start(&self, shard: &ShardKey, token: Token) {
-        println!("start {shard} {token}");
+        log(&format!("start {shard} {token}"));
     }
 
     fn stop(&self, shard: &ShardKey, token: Token, why: Why) -> BoxFuture<'static, ()> {
-        println!("stop {shard} {token} {why:?}");
+        log(&format!("stop {shard} {token} {why:?}"));
         // Wait for work that was begun; the next owner begins after it.
         async {}.boxed()
     }
 }
 
+/// Simulates 20 requests a second for each shard.
+async fn serve(serving: Serving) {
+    let mut requests = tokio::time::interval(Duration::from_millis(50));
+    loop {
+        requests.tick().await;
+        // A real handler calls `serving.token(&shard)`, refuses the request without a token, and sends it with every write.
+        for shard in serving.tokens().keys() {
+            serving.record(shard, 5);
+        }
+    }
+}
+
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let mut terminate = signal(SignalKind::terminate())?;
     let id = std::env::args().nth(1).unwrap_or_else(|| "rs-peer".to_owned());
     let client = Client::new(&Context::load(&Default::default(), &Environment::from_process())?)?;
-    let peer = Peer::new(client, &id, Arc::new(Says));
-    // With every request: is there a token? Then serve, and send it with every write to whatever keeps the data.
-    let serving = peer.serving();
-    let peer = peer.reports(move || Report {
-        capacity: 1_000,
-        load: serving.tokens().len() as u64,
-        ..Report::default()
-    });
+    let peer = Peer::new(client, &id, Arc::new(Logger));
+    tokio::spawn(serve(peer.serving()));
     peer.run(async {
         tokio::select! {
+            _ = terminate.recv() => {}
             _ = tokio::signal::ctrl_c() => {}
-            () = tokio::time::sleep(Duration::from_secs(60)) => {}
+            () = tokio::time::sleep(Duration::from_secs(600)) => {}
         }
     })
     .await;

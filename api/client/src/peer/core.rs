@@ -2,21 +2,20 @@
 //!
 //! Times are durations since the peer began, on a clock that never steps back.
 
+mod hand_over;
 mod settle;
+mod view;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
     time::Duration,
 };
 
-use proto::v1::{
-    self,
-    shard::{Status, r#move::Step},
-};
+use proto::v1::shard::{Status, r#move::Step};
 
-use super::event::{Action, Event, ShardKey, Why};
-use crate::shards::{Change, Known, Token, Update};
+use self::hand_over::HandOver;
+use super::event::{Action, Event, Owner, ShardKey, Why};
+use crate::shards::{Known, Token};
 
 /// How soon what was not answered is tried again.
 pub const RETRY: Duration = Duration::from_millis(500);
@@ -32,6 +31,8 @@ struct Seen {
     status: Status,
     token: Token,
     moving: Option<Moving>,
+    /// The live owner, if the shard moves to this peer.
+    source: Option<Owner>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -112,6 +113,7 @@ pub struct Core {
     /// Those of which a preparation has not ended, be it of use or not: nothing else is begun on them.
     busy: BTreeSet<ShardKey>,
     acks: BTreeMap<ShardKey, Ack>,
+    hand_over: Option<HandOver>,
     leaving: Option<Leaving>,
     /// What was last looked at all shards for.
     gate: Gate,
@@ -165,6 +167,7 @@ impl Core {
             preparing: BTreeMap::new(),
             busy: BTreeSet::new(),
             acks: BTreeMap::new(),
+            hand_over: None,
             leaving: None,
             gate: Gate::default(),
             touched: Touched::All,
@@ -230,15 +233,13 @@ impl Core {
                     leaving.told = true;
                 }
                 self.answered(now, sent, lease, At { epoch, revision }, next);
+                self.hand_over_answered(now, sent, At { epoch, revision });
             }
-            Event::Unanswered => self.beat_due = Some(now + RETRY),
-            Event::Refused => {
-                self.lease = None;
-                self.beat_due = Some(now + NEXT);
-                if let Some(leaving) = &mut self.leaving {
-                    leaving.told = true;
-                }
+            Event::Unanswered => {
+                self.beat_due = Some(now + RETRY);
+                self.hand_over_unanswered(now);
             }
+            Event::Refused => self.refused(now),
             Event::Begun { mesh, epoch } => self.begun(now, mesh, epoch),
             Event::View(update) => {
                 self.take(update);
@@ -275,13 +276,21 @@ impl Core {
                     ack.sent = if done { Sent::Done } else { Sent::Again(now + RETRY) };
                 }
             }
-            Event::Leave => {
-                let (since, told) = (now, false);
-                self.leaving = Some(Leaving { since, told });
-                self.beat_due = Some(now);
-            }
+            Event::Leave => self.leave(now),
+            Event::HandOver => self.begin_hand_over(now),
+            Event::HandOverUnsupported => self.hand_over_unsupported(now),
         }
+        self.leave_if_handed_over(now);
         self.settle(now)
+    }
+
+    fn refused(&mut self, now: Duration) {
+        self.lease = None;
+        self.hand_over_unanswered(now);
+        self.beat_due = Some(now + NEXT);
+        if let Some(leaving) = &mut self.leaving {
+            leaving.told = true;
+        }
     }
 
     fn answered(&mut self, now: Duration, sent: Duration, lease: Duration, at: At, next: Duration) {
@@ -337,71 +346,6 @@ impl Core {
                 self.beat_due = Some(now);
             }
         }
-    }
-
-    /// What the watch that runs has come to.
-    fn at(&self, revision: u64) -> At {
-        let epoch = self.stream.unwrap_or_default();
-        At { epoch, revision }
-    }
-
-    fn take(&mut self, update: Update) {
-        match update {
-            Update::Whole { revision, shards } => {
-                self.view.clear();
-                self.touched = Touched::All;
-                shards.into_iter().for_each(|shard| self.put(shard));
-                self.seen = Some(self.at(revision));
-            }
-            Update::Revision { revision, changes } => {
-                for change in changes {
-                    match change {
-                        Change::Is(shard) => self.put(shard),
-                        Change::Gone { namespace, shard } => {
-                            let namespace = Arc::from(namespace);
-                            let key = ShardKey { namespace, shard };
-                            self.touched.add(&key);
-                            self.view.remove(&key);
-                        }
-                    }
-                }
-                self.reached(revision);
-            }
-            Update::Reached { revision } => self.reached(revision),
-        }
-    }
-
-    /// Everything up to a revision is known. Says nothing before there is a whole view.
-    ///
-    /// A watch of a later epoch that goes on without a snapshot shows that the view is part of that epoch's history: what was
-    /// cut off cannot be gone on from.
-    fn reached(&mut self, revision: u64) {
-        let at = self.at(revision);
-        self.seen = self.seen.map(|seen| seen.max(at));
-    }
-
-    fn put(&mut self, shard: v1::Shard) {
-        let status = shard.status();
-        let key = ShardKey {
-            namespace: Arc::from(shard.namespace),
-            shard: shard.shard,
-        };
-        let moving = shard.moving.map(|moving| Moving {
-            begun: moving.begun,
-            step: moving.step(),
-            to_me: moving.to == self.id,
-        });
-        let token = Token::from(shard.token);
-        // It came to a later epoch while the watch ran.
-        self.stream = self.stream.max(Some(token.mesh_epoch));
-        let seen = Seen {
-            mine: shard.owner == self.id,
-            status,
-            token,
-            moving,
-        };
-        self.touched.add(&key);
-        self.view.insert(key, seen);
     }
 
     /// A shard's token: whatever did not change since has the mesh's epoch of now all the same.

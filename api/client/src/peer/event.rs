@@ -21,6 +21,15 @@ impl fmt::Display for ShardKey {
     }
 }
 
+/// The peer that owns a shard while it moves to this one.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Owner {
+    /// Its id.
+    pub id: String,
+    /// Its registered endpoints. Empty if a node of release 0.1.0 serves the watch.
+    pub endpoints: Vec<String>,
+}
+
 /// How a peer is, in its own words.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Condition {
@@ -111,8 +120,13 @@ pub enum Event {
         /// False where it has to be sent again.
         done: bool,
     },
-    /// The peer is to stop.
+    /// The peer stops serving now. This also ends a hand-over.
     Leave,
+    /// The peer asks the leader to move its shards away, and leaves once it owns none.
+    /// From now on heartbeats must carry [`Core::condition`](super::core::Core::condition).
+    HandOver,
+    /// The leader refused a `HANDING_OVER` heartbeat as invalid.
+    HandOverUnsupported,
 }
 
 /// What to do.

@@ -16,6 +16,7 @@
 
 pub mod core;
 pub mod event;
+mod meter;
 mod run;
 mod wire;
 
@@ -25,9 +26,10 @@ use futures::future::BoxFuture;
 use parking_lot::RwLock;
 use tokio::time::Instant;
 
+use self::meter::Meters;
 use crate::{Client, shards::Token};
 
-pub use event::{Condition, ShardKey, Why};
+pub use event::{Condition, Owner, ShardKey, Why};
 pub use wire::{ClientWire, Wire};
 
 /// What the program does with its shards. Calls for one shard come one after the other, so a `prepare` that takes long, of use or
@@ -39,6 +41,15 @@ pub trait Duty: Send + Sync + 'static {
     /// Gets ready to serve a shard that is about to come, such as by reading its data. `Err` gives the move up: the shard
     /// stays where it is.
     fn prepare(&self, shard: &ShardKey) -> BoxFuture<'static, Result<(), String>>;
+
+    /// Prepares a shard with the help of its present owner, for example by copying warm state from the owner's endpoints.
+    ///
+    /// The peer calls this for every move; the default calls [`Duty::prepare`]. The owner keeps serving meanwhile, so a copy may
+    /// miss its last writes. `owner` is `None` if the shard has no owner or the owner is dead.
+    fn prepare_from(&self, shard: &ShardKey, owner: Option<&Owner>) -> BoxFuture<'static, Result<(), String>> {
+        let _ = owner;
+        self.prepare(shard)
+    }
 
     /// The shard does not come after all: what was prepared is of no use. Where `prepare` has not ended yet, whatever it comes to
     /// is of no use either.
@@ -60,11 +71,12 @@ pub trait Duty: Send + Sync + 'static {
 pub struct Report {
     /// How it is.
     pub condition: Condition,
-    /// What it can carry, in its own unit.
+    /// The load that it can carry, in its own unit. If 0, [`Serving::record`] supplies a default.
     pub capacity: u64,
-    /// What it carries.
+    /// The load that it carries. If 0, it is the cost per second from [`Serving::record`].
     pub load: u64,
     /// Other figures; at most 32, of names of at most 64 bytes.
+    /// The rebalancer reads `latency_p99_us`, `errors_permille` and `backlog`.
     pub telemetry: BTreeMap<String, u64>,
 }
 
@@ -78,6 +90,7 @@ pub struct Serving {
 struct Held {
     until: Option<Instant>,
     tokens: BTreeMap<ShardKey, Token>,
+    meters: Meters,
 }
 
 impl Serving {
@@ -89,7 +102,17 @@ impl Serving {
         held.until.filter(|until| Instant::now() < *until).map(|_| token)
     }
 
-    /// All of it.
+    /// Adds the cost of a request to a shard's load. All peers of a namespace must use the same unit, such as CPU microseconds.
+    ///
+    /// Heartbeats then carry the cost per second over the last few seconds, in total and for the 16 hottest shards.
+    /// Peers count as equally strong unless they set [`Report::capacity`]. The cost of a shard that is not served is ignored.
+    ///
+    /// Takes a shared lock, one lookup and one atomic addition, and does not allocate.
+    pub fn record(&self, shard: &ShardKey, cost: u64) {
+        self.held.read().meters.record(shard, cost);
+    }
+
+    /// Returns the tokens of all shards that are served now.
     pub fn tokens(&self) -> BTreeMap<ShardKey, Token> {
         let held = self.held.read();
         match held.until {
@@ -125,6 +148,7 @@ pub struct Peer {
     serving: Serving,
     report: Arc<dyn Fn() -> Report + Send + Sync>,
     stop_within: Duration,
+    hands_over: bool,
 }
 
 impl Peer {
@@ -141,7 +165,8 @@ impl Peer {
             duty,
             serving: Serving::default(),
             report: Arc::new(Report::default),
-            stop_within: Duration::from_secs(10),
+            stop_within: Duration::from_secs(25),
+            hands_over: true,
         }
     }
 
@@ -152,10 +177,18 @@ impl Peer {
         self
     }
 
-    /// How long work may go on when the peer is told to stop; 10 s otherwise.
+    /// Limits the time from the stop signal to the end of [`Peer::run`]; 25 s by default.
+    /// The hand-over may take nine tenths of it. The rest is reserved for stopping the shards that remain.
     #[must_use]
     pub fn stop_within(mut self, within: Duration) -> Self {
         self.stop_within = within;
+        self
+    }
+
+    /// Makes the peer stop serving at once and keep its shards. Use this if a restart is cheaper than moving the data.
+    #[must_use]
+    pub fn without_hand_over(mut self) -> Self {
+        self.hands_over = false;
         self
     }
 
@@ -164,10 +197,11 @@ impl Peer {
         self.serving.clone()
     }
 
-    /// Takes part until `stop` resolves; then serves nothing any more, and waits for work that was begun.
+    /// Takes part until `stop` resolves, and then hands its shards over. Failed calls are retried.
     ///
-    /// What fails on the way is tried again. Its shards stay its own in the mesh until they are moved, or it counts as dead:
-    /// whoever stops a peer for long drains it first.
+    /// During the hand-over the peer keeps its lease and serves each shard until it moves, so keep accepting requests until this
+    /// returns. It returns when the peer owns nothing, when no other peer can take its shards, or after [`Peer::stop_within`].
+    /// Shards that remain are stopped, and stay assigned to the peer until it returns or is declared dead.
     pub async fn run(self, stop: impl Future<Output = ()> + Send) {
         run::run(self, stop).await;
     }

@@ -55,11 +55,12 @@ pub(super) async fn run(peer: Peer, stop: impl Future<Output = ()> + Send) {
     };
     let mut stop = std::pin::pin!(stop);
     running.on(Event::Tick);
-    // Once it is told to stop: until when at the most.
-    let mut end: Option<Instant> = None;
+    let within = running.peer.stop_within.min(PERIOD_MAX);
+    let mut signalled: Option<Instant> = None;
     let mut idle_since: Option<Instant> = None;
     loop {
-        if end.is_some() && running.core.is_idle() {
+        let leaving = running.core.is_leaving();
+        if leaving && running.core.is_idle() {
             if running.core.has_said_all() {
                 break;
             }
@@ -67,12 +68,18 @@ pub(super) async fn run(peer: Peer, stop: impl Future<Output = ()> + Send) {
         }
         let wake = running.core.wake().map(|at| running.began + at);
         let farewell = idle_since.map(|since| since + FAREWELL);
+        let end = signalled.map(|at| at + within);
         tokio::select! {
-            () = &mut stop, if end.is_none() => {
-                end = Some(Instant::now() + running.peer.stop_within);
+            () = &mut stop, if signalled.is_none() => {
+                signalled = Some(Instant::now());
+                running.begin_stop();
+            }
+            () = sleep_until(end.map(|end| end - within / 10)), if !leaving => {
+                let shards = running.core.serving().len();
+                tracing::warn!(peer = running.peer.id, shards, "hand-over timed out: stopping the remaining shards");
                 running.on(Event::Leave);
             }
-            () = sleep_until(end.into_iter().chain(farewell).min()) => break,
+            () = sleep_until(end.into_iter().chain(farewell).min()), if leaving => break,
             next = running.heard.recv(), if running.again.is_none() => match next {
                 Some(next) => running.hear(next),
                 // Not while a node can be asked; were it so, nothing would be heard any more.
@@ -102,6 +109,12 @@ struct Running {
 }
 
 impl Running {
+    fn begin_stop(&mut self) {
+        // A program that reports `Leaving` has given up its lease, and must not be made to serve again.
+        let hands_over = self.peer.hands_over && (self.peer.report)().condition != Condition::Leaving;
+        self.on(if hands_over { Event::HandOver } else { Event::Leave });
+    }
+
     /// Begins a watch in place of the one that runs.
     fn follow(&mut self, known: Known) {
         self.heard = follow(&self.peer, known);
@@ -136,8 +149,14 @@ impl Running {
             held.until = self.core.lease_until().map(|until| self.began + until);
             for action in &actions {
                 match action {
-                    Action::Start { shard, token } => drop(held.tokens.insert(shard.clone(), *token)),
-                    Action::Stop { shard, .. } => drop(held.tokens.remove(shard)),
+                    Action::Start { shard, token } => {
+                        held.tokens.insert(shard.clone(), *token);
+                        held.meters.start(shard, Instant::now());
+                    }
+                    Action::Stop { shard, .. } => {
+                        held.tokens.remove(shard);
+                        held.meters.stop(shard);
+                    }
                     Action::Beat { .. }
                     | Action::Follow(_)
                     | Action::Prepare { .. }
@@ -152,7 +171,7 @@ impl Running {
     fn carry_out(&mut self, action: Action) {
         let duty = Arc::clone(&self.peer.duty);
         match action {
-            Action::Beat { seen_revision, leaving } => self.beat(seen_revision, leaving),
+            Action::Beat { seen_revision, .. } => self.beat(seen_revision),
             Action::Follow(known) => self.follow(known),
             Action::Prepare { shard, begun } => self.prepare(shard, begun),
             Action::Abandon { shard } => {
@@ -188,6 +207,7 @@ impl Running {
 
     fn prepare(&mut self, shard: ShardKey, begun: u64) {
         let (duty, places) = (Arc::clone(&self.peer.duty), Arc::clone(&self.preparations));
+        let owner = self.core.source(&shard).cloned();
         let abandoned = Arc::new(AtomicBool::new(false));
         self.preparing.insert(shard.clone(), Arc::clone(&abandoned));
         self.work.spawn(async move {
@@ -200,7 +220,7 @@ impl Running {
                     ready: false,
                 };
             }
-            let ready = AssertUnwindSafe(async { duty.prepare(&shard).await })
+            let ready = AssertUnwindSafe(async { duty.prepare_from(&shard, owner.as_ref()).await })
                 .catch_unwind()
                 .await;
             let ready = match ready {
@@ -218,33 +238,36 @@ impl Running {
         });
     }
 
-    fn beat(&mut self, seen_revision: u64, leaving: bool) {
+    fn beat(&mut self, seen_revision: u64) {
         let Report {
             condition,
             capacity,
             load,
             telemetry,
         } = (self.peer.report)();
-        let condition = match condition {
-            _ if leaving => presence::Condition::Leaving,
+        let condition = self.core.condition().unwrap_or(match condition {
             Condition::Ready => presence::Condition::Ready,
             Condition::Busy => presence::Condition::Busy,
             Condition::Leaving => presence::Condition::Leaving,
-        };
-        let request = HeartbeatRequest {
+        });
+        let handing_over = condition == presence::Condition::HandingOver;
+        let mut request = HeartbeatRequest {
             id: self.peer.id.clone(),
             condition: condition.into(),
             capacity,
             load,
             telemetry: telemetry.into_iter().collect(),
             seen_revision,
+            hottest: Vec::new(),
         };
+        self.peer.serving.held.read().meters.fill(&mut request, Instant::now());
         // Before anything of it is sent: retries are part of it.
         let sent = self.began.elapsed();
         let answer = self.peer.wire.heartbeat(request);
         let peer = self.peer.id.clone();
         self.work.spawn(async move {
             match answer.await {
+                Ok(answer) if handing_over && answer.hand_over_ended => Event::Leave,
                 Ok(answer) => Event::Answered {
                     sent,
                     lease: duration(answer.lease),
@@ -252,6 +275,10 @@ impl Running {
                     epoch: answer.epoch,
                     next: duration(answer.next),
                 },
+                Err(error) if handing_over && error.code() == "invalid_argument" => {
+                    tracing::warn!(peer, %error, "the leader refused the hand-over: stopping without one");
+                    Event::HandOverUnsupported
+                }
                 Err(error) => {
                     tracing::info!(peer, %error, "a heartbeat was not answered");
                     if is_refusal(&error) {

@@ -1,6 +1,8 @@
 //! The peer's rules, one by one; stories in which everything may be late or lost are in [`story`].
 
 mod epochs;
+mod hand_over;
+mod meter;
 mod run;
 mod story;
 

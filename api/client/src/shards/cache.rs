@@ -3,6 +3,7 @@
 //! `MKSHARDS`, the format's number, the payload's length, its SHA-256, the payload. Whatever does not read back is refused.
 
 use std::{
+    collections::BTreeMap,
     fs::{self, File, OpenOptions},
     io::{self, Write as _},
     path::{Path, PathBuf},
@@ -43,6 +44,16 @@ pub(super) struct Saved {
     pub(super) counts: Vec<SavedCount>,
     #[prost(message, repeated, tag = "8")]
     pub(super) shards: Vec<v1::Shard>,
+    /// Owners by id. Files of release 0.1.0 lack this field, and that release skips it.
+    #[prost(btree_map = "string, message", tag = "9")]
+    owners: BTreeMap<String, SavedOwner>,
+}
+
+/// The data that all shards of one owner share.
+#[derive(Clone, PartialEq, prost::Message)]
+struct SavedOwner {
+    #[prost(string, repeated, tag = "1")]
+    endpoints: Vec<String>,
 }
 
 /// How many shards a namespace has.
@@ -75,6 +86,10 @@ impl Saved {
             changed_revision: cell.changed_revision,
             ..v1::Shard::default()
         });
+        let owners = view.owners().into_iter().map(|(id, endpoints)| {
+            let endpoints = endpoints.to_vec();
+            (id.to_owned(), SavedOwner { endpoints })
+        });
         Self {
             mesh: mesh.to_owned(),
             namespace: namespace.to_owned(),
@@ -84,13 +99,20 @@ impl Saved {
             heard_ms,
             counts: view.counts().into_iter().map(count).collect(),
             shards: shards.collect(),
+            owners: owners.collect(),
         }
     }
 
     /// The view that it was of.
     pub(super) fn view(&self) -> View {
         let mut view = View::restored(self.epoch, self.revision);
-        self.shards.iter().for_each(|shard| view.put(shard.clone()));
+        for shard in &self.shards {
+            let owner = self.owners.get(&shard.owner).cloned().unwrap_or_default();
+            view.put(v1::Shard {
+                owner_endpoints: owner.endpoints,
+                ..shard.clone()
+            });
+        }
         for SavedCount {
             namespace,
             shards,

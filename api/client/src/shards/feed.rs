@@ -2,7 +2,7 @@
 
 use proto::v1::{self, audit_record::record, watch_message};
 
-/// What became of one shard.
+/// A change to one shard, or to all shards of one owner.
 #[derive(Debug, Clone, PartialEq)]
 #[allow(clippy::large_enum_variant, reason = "nearly all are of the large kind")]
 pub enum Change {
@@ -14,6 +14,13 @@ pub enum Change {
         namespace: String,
         /// Its number.
         shard: u32,
+    },
+    /// The endpoints of an owner changed.
+    Endpoints {
+        /// The owner.
+        peer: String,
+        /// Its new endpoints.
+        endpoints: Vec<String>,
     },
 }
 
@@ -119,10 +126,15 @@ impl Feed {
                 Ok(Some(Update::Whole { revision, shards }))
             }
             Some(watch_message::Message::Unit(unit)) => {
+                let endpoints = unit.endpoint_changes.into_iter().map(|change| Change::Endpoints {
+                    peer: change.peer,
+                    endpoints: change.endpoints,
+                });
                 let changes = unit
                     .changes
                     .into_iter()
                     .filter_map(|change| self.change(change))
+                    .chain(endpoints)
                     .collect();
                 self.revision = self.revision.max(revision);
                 Ok(Some(Update::Revision { revision, changes }))

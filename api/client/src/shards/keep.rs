@@ -93,6 +93,8 @@ impl Kept {
         };
         let request = WatchShardsRequest {
             namespace: options.namespace.clone().unwrap_or_default(),
+            // A token from a watch without this is refused, so a map that lacks endpoints gets a new snapshot.
+            follow_endpoints: true,
             ..WatchShardsRequest::default()
         };
         let heard = follow(client.clone(), request, start.clone());

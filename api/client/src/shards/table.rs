@@ -1,6 +1,6 @@
 //! The map at one revision: never changed, only followed by another.
 
-use std::{cmp::Ordering, fmt, sync::Arc};
+use std::{cmp::Ordering, collections::BTreeMap, fmt, sync::Arc};
 
 use imbl::{OrdMap, Vector};
 use proto::v1::{self, shard::Status};
@@ -31,30 +31,39 @@ pub struct Cell {
 
 /// Where a key is served.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Located(Arc<Cell>);
+pub struct Located {
+    cell: Arc<Cell>,
+    endpoints: Arc<[String]>,
+}
 
 impl Located {
     /// The shard's number.
     pub fn shard(&self) -> u32 {
-        self.0.shard
+        self.cell.shard
     }
 
     /// The peer that serves it; none where nobody does: it has no owner, or is disabled.
     pub fn owner(&self) -> Option<&str> {
-        match self.0.status {
+        match self.cell.status {
             Status::Disabled => None,
-            Status::Unspecified | Status::Active | Status::Moving | Status::Paused => self.0.owner.as_deref(),
+            Status::Unspecified | Status::Active | Status::Moving | Status::Paused => self.cell.owner.as_deref(),
         }
+    }
+
+    /// Returns the registered endpoints of [`Located::owner`].
+    /// Empty if there is no owner, or if the map comes from a node or a file of release 0.1.0.
+    pub fn endpoints(&self) -> &[String] {
+        self.owner().map_or(&[], |_| &self.endpoints)
     }
 
     /// The token to send with every write.
     pub fn token(&self) -> Token {
-        self.0.token
+        self.cell.token
     }
 
     /// Everything that is known of it.
     pub fn cell(&self) -> &Arc<Cell> {
-        &self.0
+        &self.cell
     }
 }
 
@@ -94,12 +103,16 @@ struct Table {
     count: Option<Count>,
     /// Where a shard was last taken away: a namespace that is older than that is not the one that is here now.
     taken_away: u64,
-    cells: Vector<Option<Arc<Cell>>>,
+    cells: Vector<Option<Located>>,
 }
 
 impl Table {
     fn made_at(&self) -> Option<u64> {
-        self.cells.iter().flatten().next().map(|cell| cell.created_revision)
+        self.cells
+            .iter()
+            .flatten()
+            .next()
+            .map(|entry| entry.cell.created_revision)
     }
 }
 
@@ -114,6 +127,8 @@ pub(super) struct View {
     tables: OrdMap<Arc<str>, Table>,
     /// Names of peers, each once.
     peers: OrdMap<Arc<str>, Arc<str>>,
+    /// The latest endpoints of owners, so that their shards share one copy.
+    endpoints: OrdMap<Arc<str>, Arc<[String]>>,
     refused_older: u64,
 }
 
@@ -154,14 +169,13 @@ impl View {
     }
 
     fn at(&self, table: &Table, shard: u32) -> Result<Located, Miss> {
-        let cell = table.cells.get(shard as usize).and_then(Option::as_ref);
-        let cell = cell.ok_or(Miss::Shard(shard))?;
-        let token = self.token(cell);
-        if token == cell.token {
-            return Ok(Located(Arc::clone(cell)));
+        let entry = table.cells.get(shard as usize).and_then(Option::clone);
+        let mut entry = entry.ok_or(Miss::Shard(shard))?;
+        let token = self.token(&entry.cell);
+        if token != entry.cell.token {
+            Arc::make_mut(&mut entry.cell).token = token;
         }
-        let cell = Cell::clone(cell);
-        Ok(Located(Arc::new(Cell { token, ..cell })))
+        Ok(entry)
     }
 
     /// A shard's token. Where the mesh has come to a later epoch since the shard changed last, its token has too.
@@ -173,8 +187,19 @@ impl View {
     }
 
     pub(super) fn cells(&self) -> Vec<Arc<Cell>> {
-        let cells = self.tables.values().flat_map(|table| table.cells.iter().flatten());
-        cells.map(Arc::clone).collect()
+        self.entries().map(|entry| Arc::clone(&entry.cell)).collect()
+    }
+
+    /// Returns the endpoints of every owner.
+    pub(super) fn owners(&self) -> BTreeMap<&str, &[String]> {
+        let owners = self
+            .entries()
+            .filter_map(|entry| Some((entry.cell.owner.as_deref()?, &*entry.endpoints)));
+        owners.collect()
+    }
+
+    fn entries(&self) -> impl Iterator<Item = &Located> {
+        self.tables.values().flat_map(|table| table.cells.iter().flatten())
     }
 
     /// The namespaces that have shards, and of which it is not known how many they should have.
@@ -209,7 +234,7 @@ impl View {
                 .cells
                 .iter()
                 .flatten()
-                .all(|cell| cell.created_revision >= count.created);
+                .all(|entry| entry.cell.created_revision >= count.created);
             let fits = table.cells.len() <= count.shards as usize;
             if its_own && fits && count.created > table.taken_away {
                 table.count = Some(count);
@@ -237,6 +262,7 @@ impl View {
                     match change {
                         Change::Is(shard) => self.put(shard),
                         Change::Gone { namespace, shard } => self.drop(&namespace, shard, revision),
+                        Change::Endpoints { peer, endpoints } => self.set_endpoints(&peer, endpoints),
                     }
                 }
                 self.revision = self.revision.max(revision);
@@ -244,10 +270,11 @@ impl View {
             Update::Whole { revision, shards } => {
                 let before = std::mem::take(&mut self.tables);
                 self.peers.clear();
+                self.endpoints.clear();
                 for shard in shards {
                     let held = before.get(shard.namespace.as_str());
                     let held = held.and_then(|table| table.cells.get(shard.shard as usize)?.clone());
-                    match held.filter(|held| is_older(&shard, held, self.epoch)) {
+                    match held.filter(|held| is_older(&shard, &held.cell, self.epoch)) {
                         Some(held) => {
                             self.refused_older += 1;
                             self.put_cell(held);
@@ -272,7 +299,7 @@ impl View {
         let table = self.tables.get(shard.namespace.as_str());
         let held = table.and_then(|table| table.cells.get(shard.shard as usize)?.as_ref());
         let of_before = Token::from(shard.token).mesh_epoch < self.epoch;
-        if of_before || held.is_some_and(|held| is_older(&shard, held, self.epoch)) {
+        if of_before || held.is_some_and(|held| is_older(&shard, &held.cell, self.epoch)) {
             self.refused_older += 1;
             return;
         }
@@ -285,7 +312,8 @@ impl View {
             Some((namespace, _)) => Arc::clone(namespace),
             None => Arc::from(shard.namespace.as_str()),
         };
-        self.put_cell(Arc::new(Cell {
+        let endpoints = self.intern_endpoints(&shard.owner, shard.owner_endpoints);
+        let cell = Arc::new(Cell {
             namespace,
             shard: shard.shard,
             owner,
@@ -294,10 +322,12 @@ impl View {
             token,
             created_revision: shard.created_revision,
             changed_revision: shard.changed_revision,
-        }));
+        });
+        self.put_cell(Located { cell, endpoints });
     }
 
-    fn put_cell(&mut self, cell: Arc<Cell>) {
+    fn put_cell(&mut self, entry: Located) {
+        let cell = &entry.cell;
         let index = cell.shard as usize;
         let table = self.tables.entry(Arc::clone(&cell.namespace)).or_default();
         while table.cells.len() <= index {
@@ -309,7 +339,29 @@ impl View {
         {
             table.count = None;
         }
-        table.cells.set(index, Some(cell));
+        table.cells.set(index, Some(entry));
+    }
+
+    /// Replaces the endpoints in all shards of an owner. This visits every shard, so that `locate` needs no second lookup.
+    fn set_endpoints(&mut self, owner: &str, endpoints: Vec<String>) {
+        let endpoints = self.intern_endpoints(owner, endpoints);
+        let owned = self
+            .entries()
+            .filter(|entry| entry.cell.owner.as_deref() == Some(owner));
+        let cells: Vec<_> = owned.map(|entry| Arc::clone(&entry.cell)).collect();
+        for cell in cells {
+            let endpoints = Arc::clone(&endpoints);
+            self.put_cell(Located { cell, endpoints });
+        }
+    }
+
+    fn intern_endpoints(&mut self, owner: &str, endpoints: Vec<String>) -> Arc<[String]> {
+        if let Some(known) = self.endpoints.get(owner).filter(|known| known[..] == endpoints) {
+            return Arc::clone(known);
+        }
+        let (owner, endpoints) = (self.name(owner), Arc::from(endpoints));
+        self.endpoints.insert(owner, Arc::clone(&endpoints));
+        endpoints
     }
 
     fn drop(&mut self, namespace: &str, shard: u32, revision: u64) {
@@ -339,6 +391,7 @@ impl View {
         // Peers come and go, and nobody says when a name is of no use any more. Whoever holds one keeps it.
         if self.peers.len() >= NAMES_MAX {
             self.peers.clear();
+            self.endpoints.clear();
         }
         let name: Arc<str> = Arc::from(peer);
         self.peers.insert(Arc::clone(&name), Arc::clone(&name));

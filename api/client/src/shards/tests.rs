@@ -1,5 +1,6 @@
 //! The map without a mesh: what it takes, refuses, finds, writes and reads.
 
+mod endpoints;
 mod keeper;
 
 use proptest::prelude::*;

@@ -1,0 +1,99 @@
+//! Graceful stop: the peer keeps serving while the leader moves its shards away, and then leaves.
+
+use std::time::Duration;
+
+use proto::v1::presence::Condition;
+
+use super::{At, Core, Leaving};
+
+/// The longest pause between heartbeats during a hand-over, so that a new leader learns of it quickly.
+const BEAT_EVERY: Duration = Duration::from_millis(250);
+
+/// The stage of a hand-over.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum HandOver {
+    /// Heartbeats have carried `HANDING_OVER` since this time, and none was answered yet.
+    Announced(Duration),
+    /// The leader accepted it at this position. An older view may lack shards that the peer owns.
+    Accepted(At),
+    /// The leader does not support it. Heartbeats have carried `BUSY` since this time.
+    Unsupported(Duration),
+}
+
+impl Core {
+    /// Returns the condition that heartbeats must carry while the peer stops; `None` before that.
+    pub fn condition(&self) -> Option<Condition> {
+        if self.leaving.is_some() {
+            return Some(Condition::Leaving);
+        }
+        self.hand_over.map(|stage| match stage {
+            HandOver::Announced(_) | HandOver::Accepted(_) => Condition::HandingOver,
+            HandOver::Unsupported(_) => Condition::Busy,
+        })
+    }
+
+    /// Returns true once the peer has stopped accepting requests for good.
+    pub fn is_leaving(&self) -> bool {
+        self.leaving.is_some()
+    }
+
+    pub(super) fn begin_hand_over(&mut self, now: Duration) {
+        if self.condition().is_none() {
+            self.hand_over = Some(HandOver::Announced(now));
+            self.beat_due = Some(now);
+        }
+    }
+
+    /// Handles the response to a heartbeat that was sent at `sent`.
+    pub(super) fn hand_over_answered(&mut self, now: Duration, sent: Duration, at: At) {
+        match self.hand_over {
+            None => return,
+            Some(HandOver::Announced(since)) if sent >= since => self.hand_over = Some(HandOver::Accepted(at)),
+            // Such a leader moves nothing away from a busy peer, so waiting is useless.
+            Some(HandOver::Unsupported(since)) if sent >= since => self.leave(now),
+            Some(HandOver::Announced(_) | HandOver::Accepted(_) | HandOver::Unsupported(_)) => {}
+        }
+        self.beat_due = self.beat_due.map(|due| due.min(now + BEAT_EVERY));
+    }
+
+    /// Handles a failed heartbeat. The peer waits for a leader only while it can still serve a shard.
+    pub(super) fn hand_over_unanswered(&mut self, now: Duration) {
+        let waits = match self.hand_over {
+            None => return,
+            Some(HandOver::Announced(_) | HandOver::Accepted(_)) => self.has_lease(now) && self.has_shards(),
+            Some(HandOver::Unsupported(_)) => false,
+        };
+        if !waits {
+            self.leave(now);
+        }
+    }
+
+    pub(super) fn hand_over_unsupported(&mut self, now: Duration) {
+        if let Some(HandOver::Announced(_) | HandOver::Accepted(_)) = self.hand_over {
+            self.hand_over = Some(HandOver::Unsupported(now));
+            self.beat_due = Some(now);
+        }
+    }
+
+    pub(super) fn leave_if_handed_over(&mut self, now: Duration) {
+        if let Some(HandOver::Accepted(at)) = self.hand_over
+            && self.seen >= Some(at)
+            && !self.has_shards()
+        {
+            self.leave(now);
+        }
+    }
+
+    pub(super) fn leave(&mut self, now: Duration) {
+        let (since, told) = (now, false);
+        self.leaving.get_or_insert(Leaving { since, told });
+        self.hand_over = None;
+        self.beat_due = Some(now);
+    }
+
+    /// Returns true if the peer owns a shard or is the target of a move.
+    fn has_shards(&self) -> bool {
+        let mut shards = self.view.values();
+        shards.any(|seen| seen.mine || seen.moving.is_some_and(|moving| moving.to_me))
+    }
+}

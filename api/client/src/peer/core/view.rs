@@ -1,0 +1,88 @@
+//! Applies the updates of the watch to the peer's view of its shards.
+
+use std::sync::Arc;
+
+use proto::v1::{self, shard::r#move::Cause};
+
+use super::{At, Core, Moving, Owner, Seen, ShardKey, Touched};
+use crate::shards::{Change, Token, Update};
+
+impl Core {
+    /// Returns the owner of a shard that moves to this peer; `None` if it has no owner or the owner is dead.
+    pub fn source(&self, shard: &ShardKey) -> Option<&Owner> {
+        self.view.get(shard)?.source.as_ref()
+    }
+
+    /// Returns the position of a revision in the current watch.
+    fn at(&self, revision: u64) -> At {
+        let epoch = self.stream.unwrap_or_default();
+        At { epoch, revision }
+    }
+
+    pub(super) fn take(&mut self, update: Update) {
+        match update {
+            Update::Whole { revision, shards } => {
+                self.view.clear();
+                self.touched = Touched::All;
+                shards.into_iter().for_each(|shard| self.put(shard));
+                self.seen = Some(self.at(revision));
+            }
+            Update::Revision { revision, changes } => {
+                for change in changes {
+                    match change {
+                        Change::Is(shard) => self.put(shard),
+                        // The start of a move carries the only endpoints that a peer needs.
+                        Change::Endpoints { .. } => {}
+                        Change::Gone { namespace, shard } => {
+                            let namespace = Arc::from(namespace);
+                            let key = ShardKey { namespace, shard };
+                            self.touched.add(&key);
+                            self.view.remove(&key);
+                        }
+                    }
+                }
+                self.reached(revision);
+            }
+            Update::Reached { revision } => self.reached(revision),
+        }
+    }
+
+    /// Everything up to a revision is known. Says nothing before there is a whole view.
+    ///
+    /// A watch of a later epoch that goes on without a snapshot shows that the view is part of that epoch's history: what was
+    /// cut off cannot be gone on from.
+    fn reached(&mut self, revision: u64) {
+        let at = self.at(revision);
+        self.seen = self.seen.map(|seen| seen.max(at));
+    }
+
+    fn put(&mut self, shard: v1::Shard) {
+        let status = shard.status();
+        let key = ShardKey {
+            namespace: Arc::from(shard.namespace),
+            shard: shard.shard,
+        };
+        let incoming = shard.moving.as_ref().filter(|moving| moving.to == self.id);
+        let has_source = !shard.owner.is_empty() && incoming.is_some_and(|moving| moving.cause() != Cause::Died);
+        let moving = shard.moving.map(|moving| Moving {
+            begun: moving.begun,
+            step: moving.step(),
+            to_me: moving.to == self.id,
+        });
+        let token = Token::from(shard.token);
+        // It came to a later epoch while the watch ran.
+        self.stream = self.stream.max(Some(token.mesh_epoch));
+        let seen = Seen {
+            mine: shard.owner == self.id,
+            status,
+            token,
+            moving,
+            source: has_source.then_some(Owner {
+                id: shard.owner,
+                endpoints: shard.owner_endpoints,
+            }),
+        };
+        self.touched.add(&key);
+        self.view.insert(key, seen);
+    }
+}

@@ -1,0 +1,93 @@
+//! Load figures from recorded costs.
+
+use proto::v1::HeartbeatRequest;
+use tokio::time::Instant;
+
+use super::*;
+use crate::peer::meter::Meters;
+
+fn numbered(shard: u32) -> ShardKey {
+    ShardKey { shard, ..key() }
+}
+
+fn meters(shards: u32) -> (Meters, Instant) {
+    let (mut meters, start) = (Meters::default(), Instant::now());
+    (0..shards).for_each(|shard| meters.start(&numbered(shard), start));
+    (meters, start)
+}
+
+fn beat(meters: &Meters, now: Instant) -> HeartbeatRequest {
+    let mut request = HeartbeatRequest::default();
+    meters.fill(&mut request, now);
+    request
+}
+
+fn hottest(request: &HeartbeatRequest) -> Vec<(u32, u64)> {
+    request.hottest.iter().map(|hot| (hot.shard, hot.load)).collect()
+}
+
+#[test]
+fn load_is_the_cost_per_second_and_hottest_names_the_16_heaviest_shards() {
+    let (meters, start) = meters(20);
+    (0..20).for_each(|shard| meters.record(&numbered(shard), u64::from(shard) * 20));
+    let request = beat(&meters, start + s(2));
+    assert_eq!((request.load, request.capacity), (1_900, 1_000_000));
+    let expected: Vec<_> = (4..20).rev().map(|shard| (shard, u64::from(shard) * 10)).collect();
+    assert_eq!(hottest(&request), expected);
+}
+
+#[test]
+fn rate_follows_a_step_within_six_seconds_at_any_heartbeat_interval() {
+    for every_ms in [50, 250, 1_500, 6_000] {
+        let (meters, mut now) = meters(1);
+        for per_ms in [0, 1, 8, 0] {
+            let loads: Vec<u64> = (0..6_000 / every_ms)
+                .map(|_| {
+                    meters.record(&key(), per_ms * every_ms);
+                    now += Duration::from_millis(every_ms);
+                    beat(&meters, now).load
+                })
+                .collect();
+            assert_eq!(loads.last(), Some(&(per_ms * 1_000)), "every {every_ms} ms");
+        }
+    }
+}
+
+#[test]
+fn a_peer_that_never_records_reports_no_load() {
+    let (meters, start) = meters(3);
+    assert_eq!(beat(&meters, start + s(1)), HeartbeatRequest::default());
+}
+
+#[test]
+fn reported_load_and_capacity_win_and_hottest_is_scaled_to_them() {
+    let (meters, start) = meters(2);
+    meters.record(&numbered(0), 1_000);
+    meters.record(&numbered(1), 3_000);
+    let mut request = HeartbeatRequest::default();
+    (request.load, request.capacity) = (80, 100);
+    meters.fill(&mut request, start + s(1));
+    assert_eq!((request.load, request.capacity), (80, 100));
+    assert_eq!(hottest(&request), [(1, 60), (0, 20)]);
+}
+
+#[test]
+fn a_shard_counts_only_while_it_is_served() {
+    let (mut meters, start) = meters(1);
+    meters.record(&numbered(0), 500);
+    meters.record(&numbered(1), 500);
+    meters.stop(&numbered(0));
+    meters.start(&numbered(1), start + s(1));
+    meters.record(&numbered(1), 70);
+    let request = beat(&meters, start + s(2));
+    assert_eq!((request.load, hottest(&request)), (70, vec![(1, 70)]));
+}
+
+#[test]
+fn light_shards_add_up_and_huge_costs_stay_within_the_leaders_limit() {
+    let (meters, start) = meters(100);
+    (0..100).for_each(|shard| meters.record(&numbered(shard), 1));
+    assert_eq!(beat(&meters, start + s(2)).load, 50);
+    (0..200).for_each(|shard| meters.record(&numbered(shard / 2), 1 << 63));
+    assert_eq!(beat(&meters, start + s(2)).load, (1 << 53) - 1);
+}
