@@ -25,6 +25,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     // For tests alone, of any crate.
     ("chaos/fuzz", &[]),
     ("jepsen-style-tests", &["api/client", "node/harness"]),
+    ("samples/scorer", &["node"]),
     ("bench", &["api/client", "node/harness"]),
 ];
 

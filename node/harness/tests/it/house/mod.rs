@@ -3,6 +3,7 @@
 //! Each rule is a function from files to complaints. Each is itself tested on a planted violation,
 //! so that a rule that has stopped seeing anything is noticed.
 
+mod alerts;
 mod arrows;
 mod banned;
 mod circles;
@@ -54,6 +55,11 @@ fn bincode_stays_in_one_module() {
 #[test]
 fn files_are_small_enough_to_read() {
     none(&source::too_long(&Tree::load().sources()));
+}
+
+#[test]
+fn every_alert_has_a_test_and_a_runbook() {
+    none(&alerts::complaints(&Tree::load().docs_and_rules()));
 }
 
 #[test]

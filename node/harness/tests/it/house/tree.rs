@@ -55,6 +55,13 @@ impl Tree {
         files.into_iter().filter(|file| file.path != "Cargo.toml").collect()
     }
 
+    pub fn docs_and_rules(&self) -> Vec<File> {
+        self.files(|path| {
+            path.extension()
+                .is_some_and(|extension| extension == "md" || extension == "yml")
+        })
+    }
+
     /// The names of the pages under `docs/errors`, without extension.
     pub fn error_pages(&self) -> Vec<String> {
         let pages = std::fs::read_dir(self.root.join("docs/errors")).unwrap();
