@@ -31,15 +31,17 @@ fn root() -> PathBuf {
 }
 
 /// Change the mesh for good or take several people, so each is played by itself, in order and between checks: see
-/// [`super::approvals`], [`super::rotation`],
+/// [`super::approvals`], [`super::rotation`], [`super::rebalance`],
 /// [`super::backup`], [`super::growing`], [`super::upgrade`], [`super::flips`] and [`super::fitness`].
-const PLAYED_ELSEWHERE: [&str; 10] = [
+const PLAYED_ELSEWHERE: [&str; 12] = [
     "approve-a-change.md",
     "back-up-and-restore.md",
     "corrupt-node.md",
     "decommission-a-node.md",
     "disk-full.md",
     "grow-a-cluster.md",
+    "rebalance-shards.md",
+    "rebalancer-alerts.md",
     "recover-lost-quorum.md",
     "replace-a-node.md",
     "rotate-certificates-and-keys.md",
@@ -193,7 +195,7 @@ fn runs(mesh: &Mesh, document: &str, command: &str) -> bool {
 
 /// Runs a line in a shell: `https://HOSTn:7401` is node n, and `jq` looks whether the members that it is asked for
 /// are there.
-fn shell(mesh: &Mesh, command: &str) -> Output {
+pub fn shell(mesh: &Mesh, command: &str) -> Output {
     let mut script = String::from("set -e\n");
     script.push_str("node() { case $1 in\n");
     for node in mesh.ids() {

@@ -49,7 +49,7 @@ fn peer_token(mesh: &Mesh, peer: &str) -> String {
 }
 
 /// The SDK as a peer.
-fn as_peer(mesh: &Mesh, peer: &str) -> Client {
+pub fn as_peer(mesh: &Mesh, peer: &str) -> Client {
     client(mesh, "read").with_token(&peer_token(mesh, peer).into()).unwrap()
 }
 
@@ -58,7 +58,7 @@ fn code<T: std::fmt::Debug>(answer: Result<T, api_client::Error>) -> String {
 }
 
 /// Makes a namespace and answers when all of its shards are there.
-fn create(mesh: &Mesh, shards: u32) -> String {
+pub fn create(mesh: &Mesh, shards: u32) -> String {
     let id = unique("acts");
     let sdk = client(mesh, "admin");
     let request = CreateNamespaceRequest {
