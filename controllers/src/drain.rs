@@ -188,6 +188,7 @@ impl Due {
 mod tests {
     use statemachine::{
         BeginMoves, DrainPeer, Hold, HoldShard, PlaceCopies,
+        load::Loads,
         plan::{avoid::Avoid, reconcile},
         record::ShardId,
     };
@@ -226,7 +227,10 @@ mod tests {
     }
 
     fn begin_moves(world: &mut World) {
-        let (moves, operation) = (reconcile::round(world.mesh(), 0, &Avoid::default()).begin, None);
+        let (moves, operation) = (
+            reconcile::round(world.mesh(), 0, &Avoid::default(), &Loads::default()).begin,
+            None,
+        );
         let begin = BeginMoves { moves, operation };
         assert!(world.run(begin.into()));
     }

@@ -1,23 +1,29 @@
 //! Carries operations on namespaces out, batch by batch: makes shards, takes them away, moves them to where a new description
 //! wants them.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use raft::Error;
 use statemachine::{
     AdvanceReshape, BeginMoves, Command, MeshState, NamespaceId, OperationId, PlaceCopies, Placement, ShapeNamespace,
     is_quiet,
+    load::Loads,
     plan::{
         avoid::Avoid,
+        by_load::first_layout,
         reshape,
         room::{Begin, Running},
-        shards::{Layout, Members, Purpose, about_to_drain, layout},
+        shards::Layout,
+        targets::Readiness,
     },
     record::{Namespace, NamespacePhase, Operation, OperationKind},
 };
 use tokio::time::Instant;
 
-use crate::controller::{Controller, Node, Pace, Pass};
+use crate::{
+    controller::{Controller, Node, Pace, Pass},
+    loads::LoadTracker,
+};
 
 /// The most shards of one command: applying it takes a few milliseconds at the most.
 const BATCH_MAX: usize = 200;
@@ -31,6 +37,7 @@ const AFTER_NOTHING: Duration = Duration::from_millis(500);
 /// Goes on with every operation on a namespace that runs.
 pub(crate) struct Namespaces {
     threads: raft::Threads,
+    tracker: LoadTracker,
     pace: Pace,
     /// Where the shards of the namespace go that was made last: the same for all of its batches, unless peers change. Only
     /// saves the time to lay it out again.
@@ -42,9 +49,10 @@ pub(crate) struct Namespaces {
 }
 
 impl Namespaces {
-    pub fn new(threads: raft::Threads) -> Self {
+    pub fn new(threads: raft::Threads, tracker: LoadTracker) -> Self {
         Self {
             threads,
+            tracker,
             pace: Pace::new(),
             placed: None,
             next: None,
@@ -80,10 +88,25 @@ impl Controller for Namespaces {
             running.rotate_left(behind);
         }
         let began = Instant::now();
+        // These steps read only the peers' conditions and overload, so the loads need not match the view.
+        let laid_out = |id: &OperationId| placed.as_ref().is_some_and(|(of, _)| of == id);
+        let is_deleted = |id| {
+            view.state()
+                .mesh
+                .namespace(id)
+                .is_none_or(|namespace| namespace.phase == NamespacePhase::Deleting)
+        };
+        let loads = match running
+            .iter()
+            .all(|(operation, namespace)| laid_out(operation) || is_deleted(namespace))
+        {
+            true => Arc::default(),
+            false => self.tracker.for_placement().await.1,
+        };
         let (of, avoid) = (view.clone(), self.avoid.clone());
         let steps = node
             .compute(self.threads, move || {
-                Steps::of(&of.state().mesh, &running, placed, (&avoid, now_ms))
+                Steps::of(&of.state().mesh, &loads, &running, placed, (&avoid, now_ms))
             })
             .await?;
         self.pace.took(began.elapsed());
@@ -131,7 +154,13 @@ struct Steps {
 impl Steps {
     /// The next commands of these operations, in their order, until enough of them have gone on. `placed` is what the pass before
     /// has found out; `avoid` says who is given no more at this mesh time.
-    fn of(mesh: &MeshState, running: &[(OperationId, NamespaceId)], placed: Placed, avoid: (&Avoid, u64)) -> Self {
+    fn of(
+        mesh: &MeshState,
+        loads: &Loads,
+        running: &[(OperationId, NamespaceId)],
+        placed: Placed,
+        avoid: (&Avoid, u64),
+    ) -> Self {
         let mut known = placed;
         let mut steps = Self {
             commands: Vec::new(),
@@ -151,12 +180,12 @@ impl Steps {
             let commands = match namespace.phase {
                 NamespacePhase::Creating => {
                     let mut placed = known.take().filter(|(of, _)| *of == operation.id);
-                    let commands = make(mesh, namespace, operation, &mut placed);
+                    let commands = make(mesh, loads, namespace, operation, &mut placed);
                     steps.placed = steps.placed.or(placed);
                     commands
                 }
                 NamespacePhase::Deleting => taken_away(mesh, namespace, operation, avoid.1),
-                NamespacePhase::Reshaping => reshaped(mesh, namespace, operation, avoid, &mut steps.begin),
+                NamespacePhase::Reshaping => reshaped(mesh, loads, namespace, operation, avoid, &mut steps.begin),
                 NamespacePhase::Active => Vec::new(),
             };
             gone_on += usize::from(!commands.is_empty());
@@ -186,12 +215,14 @@ fn taken_away(mesh: &MeshState, namespace: &Namespace, operation: &Operation, no
 }
 
 /// The next shards of a namespace that is being made, where they belong.
-fn make(mesh: &MeshState, namespace: &Namespace, operation: &Operation, placed: &mut Placed) -> Vec<Command> {
-    let (_, layout) = placed.get_or_insert_with(|| {
-        let members = Members::of(mesh, &namespace.spec).keeping(&about_to_drain(mesh));
-        let placed = layout(mesh, &namespace.id, &namespace.spec, members, Purpose::Repair);
-        (operation.id.clone(), placed)
-    });
+fn make(
+    mesh: &MeshState,
+    loads: &Loads,
+    namespace: &Namespace,
+    operation: &Operation,
+    placed: &mut Placed,
+) -> Vec<Command> {
+    let (_, layout) = placed.get_or_insert_with(|| (operation.id.clone(), first_layout(mesh, namespace, loads)));
     let (first, shards) = (operation.done as usize, namespace.spec.shards as usize);
     let batch = first..first.saturating_add(BATCH_MAX).min(shards);
     let placements = batch.map(|shard| Placement {
@@ -204,6 +235,7 @@ fn make(mesh: &MeshState, namespace: &Namespace, operation: &Operation, placed: 
 /// What is left of the way to a new description: owners first, copies then.
 fn reshaped(
     mesh: &MeshState,
+    loads: &Loads,
     namespace: &Namespace,
     operation: &Operation,
     avoid: (&Avoid, u64),
@@ -221,7 +253,7 @@ fn reshaped(
     };
     let mut commands = Vec::new();
     if step > 0 {
-        let copies = reshape::copies(mesh, namespace);
+        let copies = reshape::copies(mesh, namespace, loads);
         let batches = copies.chunks(BATCH_MAX).take(COMMANDS_MAX);
         commands.extend(batches.map(|copies| {
             let copies = copies.to_vec();
@@ -233,12 +265,14 @@ fn reshaped(
         }
         return commands;
     }
-    let rest = reshape::rest(mesh, namespace, target);
+    let mut rest = reshape::rest(mesh, namespace, target);
     let (left, over) = (rest.len(), rest.is_empty());
     let done = operation.total.saturating_sub(left);
     if over || done != operation.done {
         commands.push(advance(done, over).into());
     }
+    // Moves to a busy, unfit or stopping peer wait until it is ready or dead.
+    rest.begin.retain(|(_, _, to, _)| Readiness::of(loads, to).takes());
     let moves = admitted(mesh, rest.begin, avoid);
     if !moves.is_empty() {
         begin.extend(moves.iter().cloned());
@@ -279,7 +313,7 @@ fn admitted(mesh: &MeshState, wanted: Vec<Begin>, (avoid, now_ms): (&Avoid, u64)
 pub(crate) fn work_off(world: &mut crate::world::World) {
     loop {
         let running = running(world.mesh());
-        let steps = Steps::of(world.mesh(), &running, None, (&Avoid::default(), 0));
+        let steps = Steps::of(world.mesh(), &Loads::default(), &running, None, (&Avoid::default(), 0));
         let applied = steps.commands.into_iter().map(|command| world.run(command));
         if applied.filter(|applied| *applied).count() == 0 {
             return;
@@ -302,7 +336,14 @@ mod tests {
     /// Begins to spread a namespace over who is there now.
     fn spread(world: &mut World, n: u8, replicas: u32) {
         let (id, spec) = (namespace(n), spec(4, replicas));
-        let target = reshape::target(world.mesh(), world.mesh().namespace(&id).unwrap(), &spec, &|| true).unwrap();
+        let target = reshape::target(
+            world.mesh(),
+            world.mesh().namespace(&id).unwrap(),
+            &spec,
+            &Loads::default(),
+            &|| true,
+        )
+        .unwrap();
         let reshape = ReshapeNamespace {
             id,
             spec,
@@ -313,7 +354,13 @@ mod tests {
     }
 
     fn steps(world: &World) -> Steps {
-        Steps::of(world.mesh(), &running(world.mesh()), None, (&Avoid::default(), 0))
+        Steps::of(
+            world.mesh(),
+            &Loads::default(),
+            &running(world.mesh()),
+            None,
+            (&Avoid::default(), 0),
+        )
     }
 
     #[test]

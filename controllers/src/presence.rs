@@ -15,10 +15,11 @@ use parking_lot::Mutex;
 use raft::Error;
 use statemachine::{
     Change, Conditions, MeshState, ObservePeers, Outcome, PeerId, Request,
-    presence::{Findings, Heard, Known, MassSilence, Out, Report, Table, Terms},
+    plan::hand_over,
+    presence::{Findings, Heard, Known, MassSilence, Out, Report, Reports, Table, Terms},
     record::{Health, Record},
 };
-use tokio::time::Instant;
+use tokio::{sync::Notify, time::Instant};
 
 use self::leases::{Forked, Leases};
 use crate::controller::{Controller, Node, Pass};
@@ -51,6 +52,7 @@ struct Inner {
     mass_silence: Option<MassSilence>,
     /// How peers were found to be, and how many of them, since the start.
     transitions: BTreeMap<Health, u64>,
+    condition_changed: Arc<Notify>,
 }
 
 /// What a heartbeat is answered with.
@@ -69,6 +71,8 @@ impl Hearing {
     pub fn beat(&self, peer: &PeerId, known: Known, received_ms: u64, report: Report) -> Option<Answer> {
         let mut inner = self.0.lock();
         let table = inner.table.as_mut()?;
+        let previous = table.heard(peer).map(|heard| heard.report.condition);
+        let changed = previous.unwrap_or_default() != report.condition;
         let lease_ms = table.beat(peer, known, received_ms, report);
         let every_ms = table.terms().beat_every_ms();
         // Whoever waits to be alive is not kept waiting for long.
@@ -76,7 +80,37 @@ impl Hearing {
             Health::Alive => every_ms,
             Health::Unknown | Health::Suspect | Health::Dead => table.terms().beat_soonest_ms(),
         };
+        if changed {
+            inner.condition_changed.notify_one();
+        }
         Some(Answer { lease_ms, next_ms })
+    }
+
+    /// Returns the latest heartbeat of every peer; `None` while this node does not listen.
+    #[must_use]
+    pub fn reports(&self) -> Option<Reports> {
+        self.0.lock().table.as_ref().map(|table| table.reports().clone())
+    }
+
+    /// Returns true if a peer owns shards and none of them can move to another peer.
+    #[must_use]
+    pub fn hand_over_is_stuck(&self, mesh: &MeshState, peer: &PeerId) -> bool {
+        let reports = self.reports().unwrap_or_default();
+        hand_over::is_stuck(mesh, peer, |other| Some(reports.get(other)?.report.condition))
+    }
+
+    /// Returns true if a peer that is about to stop owns a shard or is the target of a move.
+    pub(crate) fn has_stopping_owner(&self, mesh: &MeshState) -> bool {
+        let inner = self.0.lock();
+        let mut reports = inner.table.iter().flat_map(Table::reports);
+        reports.any(|(peer, heard)| {
+            heard.report.condition.is_stopping() && mesh.shards_owned(peer) + mesh.shards_coming(peer) > 0
+        })
+    }
+
+    /// Returns the signal that wakes the shards loop when a peer reports another condition.
+    pub(crate) fn condition_changed(&self) -> Arc<Notify> {
+        Arc::clone(&self.0.lock().condition_changed)
     }
 
     /// What was heard of each of these peers; nothing while this node does not listen.

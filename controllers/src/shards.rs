@@ -1,6 +1,6 @@
-//! Sees to it that shards are where they can stay: off peers that are drained or dead, with the copies that they are to have.
+//! Sees to it that shards are where they can stay: off peers that are drained, dead or handing over, and with all their copies.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use raft::Error;
 use statemachine::{
@@ -10,9 +10,12 @@ use statemachine::{
         reconcile::{self, Round},
     },
 };
-use tokio::time::Instant;
+use tokio::{sync::Notify, time::Instant};
 
-use crate::controller::{Controller, Node, Pace, Pass};
+use crate::{
+    controller::{Controller, Node, Pace, Pass},
+    loads::LoadTracker,
+};
 
 /// The most moves that one command begins: each is a record, and applying a command takes a few milliseconds at the most.
 const MOVES_MAX: usize = 200;
@@ -26,18 +29,26 @@ const AFTER_NOTHING: Duration = Duration::from_secs(1);
 /// Carries out what [`reconcile::round`] finds, round after round.
 pub(crate) struct Shards {
     threads: raft::Threads,
+    tracker: LoadTracker,
     pace: Pace,
     /// What became of the moves so far.
     avoid: Avoid,
 }
 
 impl Shards {
-    pub fn new(threads: raft::Threads) -> Self {
+    pub fn new(threads: raft::Threads, tracker: LoadTracker) -> Self {
         Self {
             threads,
+            tracker,
             pace: Pace::new(),
             avoid: Avoid::default(),
         }
+    }
+}
+
+impl Drop for Shards {
+    fn drop(&mut self) {
+        self.tracker.reset();
     }
 }
 
@@ -50,6 +61,10 @@ impl Controller for Shards {
         Duration::from_secs(1)
     }
 
+    fn signal(&self) -> Option<Arc<Notify>> {
+        Some(self.tracker.hearing().condition_changed())
+    }
+
     async fn pass(&mut self, node: &Node) -> Result<Pass, Error> {
         if let Some(wait) = self.pace.wait() {
             return Ok(Pass::Again(wait));
@@ -58,13 +73,23 @@ impl Controller for Shards {
         if view.state().mesh.shard_count() == 0 {
             return Ok(Pass::Idle);
         }
+        let began = Instant::now();
+        // Every commit wakes this loop, and most passes have nothing to place.
+        let (of, hearing) = (view.clone(), self.tracker.hearing().clone());
+        let needs_loads =
+            move || hearing.has_stopping_owner(&of.state().mesh) || reconcile::has_homeless(&of.state().mesh);
+        let (view, loads) = match node.compute(self.threads, needs_loads).await? {
+            true => self.tracker.for_placement().await,
+            false => (view, Arc::default()),
+        };
         let now_ms = node.handle.mesh_time_ms()?;
         let mesh = &view.state().mesh;
         self.avoid.look(mesh, now_ms);
-        let began = Instant::now();
         let (of, avoid) = (view.clone(), self.avoid.clone());
         let round = node
-            .compute(self.threads, move || reconcile::round(&of.state().mesh, now_ms, &avoid))
+            .compute(self.threads, move || {
+                reconcile::round(&of.state().mesh, now_ms, &avoid, &loads)
+            })
             .await?;
         self.pace.took(began.elapsed());
         let again = self.avoid.next_ms(now_ms).filter(|_| round.waiting > 0);

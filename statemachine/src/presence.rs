@@ -17,20 +17,25 @@
 
 mod census;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 pub use census::{Census, Known, MASS_SILENCE, MassSilence};
 
 use crate::{
     PeerId, Revision,
     clock::SLEW_MS_PER_S,
-    record::{Health, Settings},
+    record::{Health, Settings, ShardId},
 };
 
 /// The most figures that a peer says of itself.
 pub const TELEMETRY_MAX: usize = 32;
 /// The longest name of such a figure, in bytes.
 pub const TELEMETRY_NAME_BYTES_MAX: usize = 64;
+/// The most shards whose load one heartbeat names.
+pub const HOTTEST_MAX: usize = 16;
 
 /// By what periods peers are judged; all in ms of mesh time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -98,6 +103,28 @@ pub enum Condition {
     Busy,
     /// It is about to stop, so its lease is not renewed.
     Leaving,
+    /// It is about to stop, and asks for its shards to be moved first. It keeps its lease meanwhile.
+    HandingOver,
+}
+
+impl Condition {
+    /// Returns true if the peer is about to stop.
+    #[must_use]
+    pub const fn is_stopping(self) -> bool {
+        match self {
+            Self::Leaving | Self::HandingOver => true,
+            Self::Ready | Self::Busy => false,
+        }
+    }
+}
+
+/// One shard's part of its owner's load.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HotShard {
+    /// The shard.
+    pub id: ShardId,
+    /// Its load, in the unit of [`Report::load`].
+    pub load: u64,
 }
 
 /// What a peer says of itself with a heartbeat.
@@ -109,6 +136,8 @@ pub struct Report {
     pub capacity: u64,
     /// What it carries, in the same unit.
     pub load: u64,
+    /// Its heaviest shards; at most [`HOTTEST_MAX`].
+    pub hottest: Vec<HotShard>,
     /// At most [`TELEMETRY_MAX`] figures.
     pub telemetry: BTreeMap<String, u64>,
     /// The revision that its view of its shards is at.
@@ -140,7 +169,7 @@ pub struct Table {
     out: Out,
     /// When this leader began to listen: nobody is suspected before it has had time to hear of them.
     since_ms: u64,
-    heard: BTreeMap<PeerId, Heard>,
+    heard: Reports,
     /// Peers about to be suspected: it was proposed, and what came of that is not known yet. The mesh time that it was
     /// proposed at counts, so none of them gets a lease after it.
     accused: BTreeSet<PeerId>,
@@ -153,11 +182,33 @@ pub struct Heard {
     pub last_ms: u64,
     /// What it said.
     pub report: Report,
+    /// Mesh time of its first heartbeat to this leader, or of its first after it was about to stop.
+    pub ready_since_ms: u64,
+    /// True if `ready_since_ms` is a return after it was about to stop.
+    pub returned: bool,
     /// Heartbeats in a row, none of them late. Of those that come faster than a peer is ever told to send them, one counts.
     steady: u32,
     /// When the last of them came in, in mesh time.
     counted_ms: u64,
 }
+
+impl Heard {
+    /// Returns a peer's first heartbeat.
+    #[must_use]
+    pub fn new(last_ms: u64, report: Report) -> Self {
+        Self {
+            last_ms,
+            report,
+            ready_since_ms: last_ms,
+            returned: false,
+            steady: 1,
+            counted_ms: last_ms,
+        }
+    }
+}
+
+/// The latest heartbeat of each peer that this leader has heard.
+pub type Reports = BTreeMap<PeerId, Arc<Heard>>;
 
 impl Table {
     /// Of a leader that begins now.
@@ -209,13 +260,25 @@ impl Table {
             }
             Some(_) | None => (1, received_ms),
         };
+        // Heartbeats wait for the leadership check concurrently, so an older one may arrive here last.
+        let newer = before.filter(|heard| heard.last_ms > received_ms);
+        let report = newer.map_or(report, |heard| heard.report.clone());
+        let (ready_since_ms, returned) = match before {
+            Some(heard) if heard.report.condition.is_stopping() && !report.condition.is_stopping() => {
+                (received_ms, true)
+            }
+            Some(heard) => (heard.ready_since_ms, heard.returned),
+            None => (received_ms, false),
+        };
         let heard = Heard {
             last_ms: last_ms.max(received_ms),
             report,
+            ready_since_ms,
+            returned,
             steady,
             counted_ms,
         };
-        self.heard.insert(peer.clone(), heard);
+        self.heard.insert(peer.clone(), Arc::new(heard));
         let over = self
             .out
             .forked_ms
@@ -229,7 +292,13 @@ impl Table {
     /// What was heard of a peer, if anything.
     #[must_use]
     pub fn heard(&self, peer: &PeerId) -> Option<&Heard> {
-        self.heard.get(peer)
+        self.heard.get(peer).map(|heard| &**heard)
+    }
+
+    /// Returns the latest heartbeat of every peer.
+    #[must_use]
+    pub fn reports(&self) -> &Reports {
+        &self.heard
     }
 
     /// Forgets peers that are no longer registered.
@@ -327,7 +396,7 @@ impl Table {
     /// Whether the last that a peer said is that it is about to stop.
     fn is_leaving(&self, peer: &PeerId) -> bool {
         let heard = self.heard.get(peer);
-        heard.is_some_and(|heard| heard.report.condition == Condition::Leaving)
+        heard.is_some_and(|heard| heard.report.condition.is_stopping())
     }
 
     fn is_steady(&self, peer: &PeerId) -> bool {

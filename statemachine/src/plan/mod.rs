@@ -2,11 +2,14 @@
 //! them, controllers carry them out; none makes a choice of its own.
 
 pub mod avoid;
+pub mod by_load;
 pub mod drain;
 pub mod drain_peers;
+pub mod hand_over;
 pub mod reconcile;
 pub mod reshape;
 pub mod retention;
 pub mod room;
 pub mod shards;
 pub mod simulate;
+pub mod targets;

@@ -1,16 +1,23 @@
 //! What is to be done next so that shards are where they can stay: looked at as a whole, again and again, so that nothing has
 //! to be remembered and any leader goes on where another was stopped.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    cell::LazyCell,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use super::{
     avoid::Avoid,
+    by_load::{heaviest_first, ready},
+    hand_over::is_handing_over,
     room::{Begin, Running},
-    shards::{Layout, Members, Purpose, Standing, about_to_drain, keeps, layout, standing},
+    shards::{Members, Purpose, Standing, about_to_drain, is_served, keeps, layout, standing},
+    targets::{Projection, Readiness, Targets},
 };
 use crate::{
     BeginMoves, EndMoveStep, MeshState, OperationId, PeerId, StepEnd,
-    record::{Cause, Health, Move, MoveStep, Namespace, NamespacePhase, Peer, Shard, ShardId, ShardStatus},
+    load::Loads,
+    record::{Cause, Move, MoveStep, Namespace, NamespacePhase, Shard, ShardId, ShardStatus},
 };
 
 /// The most of each kind that one round does.
@@ -57,36 +64,48 @@ fn drain_of(mesh: &MeshState, (id, _, _, cause): &Begin) -> Option<OperationId> 
             let owner = mesh.shard(id)?.owner.as_ref()?;
             mesh.peer(owner)?.operation.clone()
         }
-        Cause::Placed | Cause::Asked | Cause::Died => None,
+        Cause::Placed | Cause::Asked | Cause::Died | Cause::Balanced => None,
     }
 }
 
-/// The next round, as the mesh is at this mesh time.
+/// Returns true if a shard needs another owner or copy by the replicated state.
+/// If not, and no peer is about to stop, [`round`] does not depend on the loads.
 #[must_use]
-pub fn round(mesh: &MeshState, now_ms: u64, avoid: &Avoid) -> Round {
-    let ends = mesh.moving().filter_map(|shard| end(mesh, shard, now_ms));
+pub fn has_homeless(mesh: &MeshState) -> bool {
+    homeless(mesh).next().is_some()
+}
+
+/// Returns the shards that need another owner or copy by the replicated state, some of them more than once.
+fn homeless(mesh: &MeshState) -> impl Iterator<Item = &ShardId> {
+    let losing = mesh.peers_after(None).filter(|peer| standing(peer) == Standing::Loses);
+    let lost = losing.flat_map(|peer| mesh.owned_by(&peer.id).chain(mesh.copied_by(&peer.id)));
+    let short = mesh
+        .namespaces_after(None)
+        .flat_map(|namespace| mesh.short_of(namespace));
+    mesh.unowned().chain(lost).chain(short.map(|shard| &shard.id))
+}
+
+/// Returns the next round for this state, its loads and this mesh time.
+#[must_use]
+pub fn round(mesh: &MeshState, now_ms: u64, avoid: &Avoid, loads: &Loads) -> Round {
+    let ends = mesh.moving().filter_map(|shard| end(mesh, loads, shard, now_ms));
     let mut round = Round {
         end: ends.take(ROUND_MAX).collect(),
         ..Round::default()
     };
-    let losing: Vec<&Peer> = mesh
-        .peers_after(None)
-        .map(|peer| &**peer)
-        .filter(|peer| standing(peer) == Standing::Loses)
-        .collect();
-    let owned = losing.iter().flat_map(|peer| mesh.owned_by(&peer.id));
-    let copied = losing.iter().flat_map(|peer| mesh.copied_by(&peer.id));
-    let short = mesh
-        .namespaces_after(None)
-        .flat_map(|namespace| mesh.short_of(namespace));
-    let short = short.map(|shard| &shard.id);
-    let homeless: BTreeSet<&ShardId> = mesh.unowned().chain(owned).chain(copied).chain(short).collect();
+    let handing_over = loads.peers().iter().filter(|peer| is_handing_over(loads, &peer.id));
+    let handed_over = handing_over.flat_map(|peer| mesh.owned_by(&peer.id));
+    let homeless: BTreeSet<&ShardId> = homeless(mesh).chain(handed_over).collect();
+    if homeless.is_empty() {
+        return round;
+    }
     let leaving = about_to_drain(mesh);
+    let mut projection = Projection::new(mesh, loads);
+    let mut previous: Option<(&str, Takers)> = None;
     let mut turn = Turn {
         running: Running::now(mesh),
         slow: slow(mesh, now_ms),
         over: false,
-        able: false,
         avoid,
         tried: BTreeSet::new(),
     };
@@ -103,23 +122,45 @@ pub fn round(mesh: &MeshState, now_ms: u64, avoid: &Avoid) -> Round {
         }) else {
             continue;
         };
-        let members = Members::of(mesh, &namespace.spec).keeping(&leaving);
-        let shards = homeless.iter().filter_map(|id| mesh.shard(id));
-        (turn.over, turn.able) = (false, members.members.iter().any(|member| member.takes));
-        place(
-            mesh,
-            namespace,
-            members.keeping(&avoided),
-            shards,
-            &mut turn,
-            &mut round,
-        );
+        let selector = namespace.spec.peers.as_str();
+        previous.take_if(|(other, _)| *other != selector);
+        let (_, takers) = previous.get_or_insert_with(|| {
+            let members = Members::of(mesh, &namespace.spec).keeping(&leaving);
+            (selector, Takers::new(members, &avoided, loads))
+        });
+        let mut shards: Vec<&Shard> = homeless.iter().filter_map(|id| mesh.shard(id)).collect();
+        heaviest_first(&mut shards, loads);
+        turn.over = false;
+        place(mesh, namespace, takers, &shards, &mut projection, &mut turn, &mut round);
     }
     round
 }
 
+/// The members of a namespace. Consecutive namespaces with one selector share them.
+struct Takers {
+    /// Busy and unfit members take shards here.
+    all: Members,
+    /// Busy and unfit members take nothing here.
+    ready: Members,
+    /// True if a member takes shards now, or will once it is no longer avoided or busy.
+    able: bool,
+}
+
+impl Takers {
+    fn new(members: Members, avoided: &BTreeSet<&PeerId>, loads: &Loads) -> Self {
+        let members = members.taking_only(|peer| Readiness::of(loads, peer) != Readiness::Stopping);
+        let able = members.members.iter().any(|member| member.takes);
+        let all = members.keeping(avoided);
+        Self {
+            ready: ready(all.clone(), loads),
+            all,
+            able,
+        }
+    }
+}
+
 /// What ends the step that a move is at, if anything does.
-fn end(mesh: &MeshState, shard: &Shard, now_ms: u64) -> Option<EndMoveStep> {
+fn end(mesh: &MeshState, loads: &Loads, shard: &Shard, now_ms: u64) -> Option<EndMoveStep> {
     let Move {
         begun,
         to,
@@ -127,11 +168,9 @@ fn end(mesh: &MeshState, shard: &Shard, now_ms: u64) -> Option<EndMoveStep> {
         deadline_ms,
         ..
     } = shard.moving.as_ref()?;
-    let owner = shard.owner.as_ref().and_then(|owner| mesh.peer(owner));
-    let dead = owner.is_none_or(|owner| owner.health == Health::Dead);
     let end = match step {
-        _ if !keeps(mesh, to) => StepEnd::Cancelled,
-        MoveStep::Stopping if dead => StepEnd::LeaseOver,
+        _ if !keeps(mesh, to) || Readiness::of(loads, to) == Readiness::Stopping => StepEnd::Cancelled,
+        MoveStep::Stopping if !is_served(mesh, shard) => StepEnd::LeaseOver,
         MoveStep::Preparing | MoveStep::Stopping if *deadline_ms <= now_ms => StepEnd::TimedOut,
         MoveStep::Preparing | MoveStep::Stopping => return None,
     };
@@ -153,8 +192,6 @@ struct Turn<'a> {
     slow: BTreeSet<PeerId>,
     /// Somebody in this namespace waits: nobody after it begins.
     over: bool,
-    /// Somebody in this namespace takes shards, if only later: who is avoided now.
-    able: bool,
     avoid: &'a Avoid,
     /// Those who are tried with a move of this round.
     tried: BTreeSet<PeerId>,
@@ -192,9 +229,19 @@ enum Need {
 }
 
 /// What a shard needs, if anything can be done about it now. Whatever cannot is counted.
-fn need(mesh: &MeshState, members: &Members, shard: &Shard, turn: &mut Turn<'_>, round: &mut Round) -> Option<Need> {
+fn need(
+    mesh: &MeshState,
+    loads: &Loads,
+    takers: &Takers,
+    shard: &Shard,
+    turn: &mut Turn<'_>,
+    round: &mut Round,
+) -> Option<Need> {
     let keeps = |peer: &PeerId| keeps(mesh, peer);
-    let stays = shard.owner.as_ref().is_some_and(keeps);
+    let stays = shard
+        .owner
+        .as_ref()
+        .is_some_and(|owner| keeps(owner) && !is_handing_over(loads, owner));
     match shard.status {
         ShardStatus::Active => {}
         ShardStatus::Moving => return None,
@@ -204,6 +251,12 @@ fn need(mesh: &MeshState, members: &Members, shard: &Shard, turn: &mut Turn<'_>,
             return (!shard.replicas.iter().all(keeps)).then_some(Need::Copies);
         }
     }
+    let able = takers.able;
+    let members = if is_served(mesh, shard) {
+        &takers.ready
+    } else {
+        &takers.all
+    };
     let mut takers = members
         .members
         .iter()
@@ -213,8 +266,8 @@ fn need(mesh: &MeshState, members: &Members, shard: &Shard, turn: &mut Turn<'_>,
         let some = takers.next().is_some();
         let free = some && !turn.over && turn.running.lets_go(mesh, shard);
         turn.over |= some && !free && !turn.waits_for_slow(mesh, shard, None);
-        round.stuck += u64::from(!some && !turn.able);
-        round.waiting += u64::from(!free && turn.able);
+        round.stuck += u64::from(!some && !able);
+        round.waiting += u64::from(!free && able);
         return free.then_some(Need::Owner);
     }
     // Nobody new can take a copy: then it is well as it is, unless somebody has to give one up.
@@ -223,25 +276,43 @@ fn need(mesh: &MeshState, members: &Members, shard: &Shard, turn: &mut Turn<'_>,
 }
 
 /// Finds a place for a namespace's shards that have none. Looks at the whole namespace only where that can come to something.
-fn place<'a>(
+fn place(
     mesh: &MeshState,
     namespace: &Namespace,
-    members: Members,
-    homeless: impl Iterator<Item = &'a Shard>,
+    takers: &Takers,
+    homeless: &[&Shard],
+    projection: &mut Projection<'_>,
     turn: &mut Turn<'_>,
     round: &mut Round,
 ) {
+    let loads = projection.loads();
     let needs: Vec<(&Shard, Need)> = homeless
-        .filter_map(|shard| need(mesh, &members, shard, turn, round).map(|need| (shard, need)))
+        .iter()
+        .filter_map(|shard| need(mesh, loads, takers, shard, turn, round).map(|need| (*shard, need)))
         .collect();
     if needs.is_empty() {
         return;
     }
-    let layout = layout(mesh, &namespace.id, &namespace.spec, members, Purpose::Repair);
+    let (id, spec) = (&namespace.id, &namespace.spec);
+    let layout = LazyCell::new(|| layout(mesh, id, spec, takers.ready.clone(), Purpose::Repair));
+    let mut targets = Targets::new(mesh, id, spec, &takers.all, projection);
     turn.over = false;
     for (shard, need) in needs {
         match need {
-            Need::Owner => own(mesh, &layout, shard, turn, round),
+            Need::Owner if turn.over => round.waiting += 1,
+            Need::Owner => {
+                // The strategy moves no shard off an owner that could keep it, as one that hands over could.
+                let by_strategy = !targets.is_measured && !shard.owner.as_ref().is_some_and(|owner| keeps(mesh, owner));
+                let proposed = by_strategy
+                    .then(|| *layout.map.owners.get(shard.id.index as usize)?)
+                    .flatten();
+                let Some(to) = proposed.or_else(|| targets.choose(shard, is_served(mesh, shard))) else {
+                    round.stuck += 1;
+                    continue;
+                };
+                targets.add_move(shard, to);
+                own(mesh, shard, &takers.all.ids[to], turn, round);
+            }
             Need::Copies => {
                 let copies = layout.copies(shard, namespace.spec.replicas, |peer| keeps(mesh, peer));
                 if round.copies.len() < ROUND_MAX && copies != shard.replicas {
@@ -252,25 +323,22 @@ fn place<'a>(
     }
 }
 
-fn own(mesh: &MeshState, layout: &Layout, shard: &Shard, turn: &mut Turn<'_>, round: &mut Round) {
-    let Some(to) = layout.owner(shard.id.index as usize) else {
-        round.stuck += 1;
-        return;
-    };
+/// Begins a shard's move, or counts it as waiting.
+fn own(mesh: &MeshState, shard: &Shard, to: &PeerId, turn: &mut Turn<'_>, round: &mut Round) {
     // Who refused others is tried with one: who comes after it finds another place, or waits.
     if turn.tried.contains(to) {
         round.waiting += 1;
         return;
     }
-    if round.begin.len() >= ROUND_MAX || turn.over || !turn.running.admits(mesh, shard, to) {
+    if round.begin.len() >= ROUND_MAX || !turn.running.admits(mesh, shard, to) {
         turn.over |= !turn.waits_for_slow(mesh, shard, Some(to));
         round.waiting += 1;
         return;
     }
-    let owner = shard.owner.as_ref().and_then(|owner| mesh.peer(owner));
-    let cause = match owner.map(|owner| owner.health) {
-        Some(Health::Unknown | Health::Alive | Health::Suspect) => Cause::Drained,
-        Some(Health::Dead) | None => Cause::Died,
+    let cause = if is_served(mesh, shard) {
+        Cause::Drained
+    } else {
+        Cause::Died
     };
     turn.running.add(shard, to);
     if turn.avoid.tries(to) {

@@ -1,8 +1,13 @@
 //! Where the shards of a namespace go when its strategy, its peers or its copies are chosen anew, and what is left of the way.
 
-use super::shards::{Layout, Members, Purpose, Standing, keeps, layout, layout_while, standing};
+use super::{
+    by_load::{next_layout, ready},
+    shards::{Layout, Members, Purpose, Standing, keeps, layout, standing},
+    targets::Projection,
+};
 use crate::{
     MeshState, PeerId,
+    load::Loads,
     record::{Cause, Health, Namespace, NamespaceSpec, PeerStatus, Shard, ShardId, ShardStatus, Target},
 };
 
@@ -15,10 +20,20 @@ pub fn target(
     mesh: &MeshState,
     namespace: &Namespace,
     spec: &NamespaceSpec,
+    loads: &Loads,
     wanted: &dyn Fn() -> bool,
 ) -> Option<Target> {
     let members = Members::of(mesh, spec);
-    let placed = layout_while(wanted, mesh, &namespace.id, spec, members, Purpose::Balance)?;
+    let mut projection = Projection::new(mesh, loads);
+    let placed = next_layout(
+        wanted,
+        mesh,
+        namespace,
+        spec,
+        members,
+        Purpose::Balance,
+        &mut projection,
+    )?;
     let owners = placed.map.owners.iter().map(|owner| {
         let index = owner.and_then(|index| u16::try_from(index).ok());
         index.unwrap_or(Target::NOBODY)
@@ -130,8 +145,8 @@ pub fn rest(mesh: &MeshState, namespace: &Namespace, target: &Target) -> Rest {
 /// Which shards are to have other copies, once their owners are settled: which, its version, and its copies from now on. Those
 /// that wait for another owner are left out: the layout would make one of their copies the owner, and take it away.
 #[must_use]
-pub fn copies(mesh: &MeshState, namespace: &Namespace) -> Vec<(ShardId, u64, Vec<PeerId>)> {
-    let members = Members::of(mesh, &namespace.spec);
+pub fn copies(mesh: &MeshState, namespace: &Namespace, loads: &Loads) -> Vec<(ShardId, u64, Vec<PeerId>)> {
+    let members = ready(Members::of(mesh, &namespace.spec), loads);
     let placed: Layout = layout(mesh, &namespace.id, &namespace.spec, members, Purpose::Repair);
     let mut changed = Vec::new();
     for shard in mesh.shards_of(&namespace.id) {

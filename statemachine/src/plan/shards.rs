@@ -59,9 +59,15 @@ impl Members {
 
     /// The same, where these keep what they have and are given nothing more.
     #[must_use]
-    pub fn keeping(mut self, peers: &BTreeSet<&PeerId>) -> Self {
+    pub fn keeping(self, peers: &BTreeSet<&PeerId>) -> Self {
+        self.taking_only(|id| !peers.contains(id))
+    }
+
+    /// Marks the members that fail `takes` as taking nothing. They keep what they have.
+    #[must_use]
+    pub fn taking_only(mut self, takes: impl Fn(&PeerId) -> bool) -> Self {
         for (id, member) in self.ids.iter().zip(&mut self.members) {
-            member.takes &= !peers.contains(&id);
+            member.takes &= takes(id);
         }
         self
     }
@@ -120,6 +126,12 @@ pub fn keeps(mesh: &MeshState, peer: &PeerId) -> bool {
     mesh.peer(peer).is_some_and(|peer| standing(peer) != Standing::Loses)
 }
 
+/// Returns true if a shard has an owner that is not dead.
+pub(super) fn is_served(mesh: &MeshState, shard: &Shard) -> bool {
+    let owner = shard.owner.as_ref().and_then(|owner| mesh.peer(owner));
+    owner.is_some_and(|owner| owner.health != Health::Dead)
+}
+
 /// Whether a peer was ever heard.
 #[must_use]
 pub fn is_heard(peer: &Peer) -> bool {
@@ -160,6 +172,28 @@ pub struct Layout {
 }
 
 impl Layout {
+    /// Places the copies around owners that are already chosen. Returns `None` once it is no longer `wanted`.
+    pub(super) fn with_owners(
+        wanted: &dyn Fn() -> bool,
+        mesh: &MeshState,
+        namespace: &NamespaceId,
+        spec: &NamespaceSpec,
+        members: Members,
+        owners: &[Option<usize>],
+    ) -> Option<Self> {
+        let mut before = before(mesh, namespace, spec, &members, Purpose::Repair);
+        let width = spec.replicas as usize;
+        for (shard, (owner, chosen)) in before.owners.iter_mut().zip(owners).enumerate() {
+            let previous = std::mem::replace(owner, *chosen);
+            // A holder of a copy swaps seats with the previous owner.
+            let mut seats = before.replicas.iter_mut().skip(shard * width).take(width);
+            if let Some(seat) = seats.find(|seat| seat.is_some() && *seat == chosen) {
+                *seat = previous;
+            }
+        }
+        assign(wanted, namespace, spec, members, &before)
+    }
+
     /// Who holds a shard beside its owner from now on, where `keeps` says who can keep what they hold. A shard that moves is left
     /// alone. One that is held gives up only the copies that cannot stay: where its owner is lost, the layout has made one of
     /// the others the owner, and the shard cannot go there yet.
@@ -241,19 +275,30 @@ pub fn layout_while(
     purpose: Purpose,
 ) -> Option<Layout> {
     let before = before(mesh, namespace, spec, &members, purpose);
+    assign(wanted, namespace, spec, members, &before)
+}
+
+/// Runs the namespace's strategy from the map `before`.
+fn assign(
+    wanted: &dyn Fn() -> bool,
+    namespace: &NamespaceId,
+    spec: &NamespaceSpec,
+    members: Members,
+    before: &Map,
+) -> Option<Layout> {
     let seeds: Vec<u64> = (0..spec.shards)
         .map(|shard| strategy::shard_seed(namespace.as_str(), shard))
         .collect();
     let replicas = spec.replicas as usize;
     let all = &members.members;
     let map = match spec.strategy {
-        StrategyKind::Ring => strategy::assign_while(wanted, &Ring::new(all), all, &seeds, replicas, &before),
+        StrategyKind::Ring => strategy::assign_while(wanted, &Ring::new(all), all, &seeds, replicas, before),
         StrategyKind::Rendezvous => {
-            strategy::assign_while(wanted, &Rendezvous::new(all), all, &seeds, replicas, &before)
+            strategy::assign_while(wanted, &Rendezvous::new(all), all, &seeds, replicas, before)
         }
         StrategyKind::Locality => {
             let strategy = Locality::new(all, &spec.region);
-            strategy::assign_while(wanted, &strategy, all, &seeds, replicas, &before)
+            strategy::assign_while(wanted, &strategy, all, &seeds, replicas, before)
         }
     };
     map.map(|map| Layout { members, map })

@@ -2,9 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
-use super::shards::{Layout, Members, Purpose, Standing, is_heard, layout_while, standing};
+use super::{
+    by_load::next_layout,
+    shards::{Layout, Members, Purpose, Standing, is_heard, standing},
+    targets::Projection,
+};
 use crate::{
     ClusterId, MeshState, NamespaceId, PeerId, Rejection,
+    load::Loads,
     record::{
         Attributes, Health, Meta, Namespace, NamespaceSpec, Peer, PeerSpec, PeerStatus, ShardStatus, StrategyKind,
         WEIGHT_DEFAULT,
@@ -125,6 +130,8 @@ impl Simulation {
 pub struct Stage<'a> {
     scenario: &'a Scenario,
     peers: BTreeMap<PeerId, Peer>,
+    /// The peers' loads after the namespaces that were played so far.
+    projection: Projection<'a>,
 }
 
 impl<'a> Stage<'a> {
@@ -132,9 +139,13 @@ impl<'a> Stage<'a> {
     ///
     /// # Errors
     /// [`Rejection::InvalidArgument`] for a peer that is named twice or is not there, and a weight of 0.
-    pub fn new(mesh: &MeshState, scenario: &'a Scenario) -> Result<Self, Rejection> {
+    pub fn new(mesh: &MeshState, scenario: &'a Scenario, loads: &'a Loads) -> Result<Self, Rejection> {
         let peers = peers(mesh, scenario)?;
-        Ok(Self { scenario, peers })
+        Ok(Self {
+            scenario,
+            peers,
+            projection: Projection::new(mesh, loads),
+        })
     }
 
     /// Plays it on a namespace, for as long as it is `wanted`; none where it was broken off.
@@ -142,7 +153,7 @@ impl<'a> Stage<'a> {
     /// # Errors
     /// [`Rejection::InvalidArgument`] for what the namespace's own form does not allow.
     pub fn play(
-        &self,
+        &mut self,
         mesh: &MeshState,
         namespace: &Namespace,
         wanted: &dyn Fn() -> bool,
@@ -166,7 +177,15 @@ impl<'a> Stage<'a> {
         let newcomers: BTreeSet<&PeerId> = nodes.filter(|id| mesh.peer(id).is_none()).collect();
         let selected = |peer: &&Peer| selector.matches(&peer.spec.labels) || newcomers.contains(&peer.id);
         let members = Members::selected(peers.values().filter(selected), heard).with_newcomers(&newcomers);
-        let after = layout_while(wanted, mesh, &namespace.id, &spec, members, scenario.purpose());
+        let after = next_layout(
+            wanted,
+            mesh,
+            namespace,
+            &spec,
+            members,
+            scenario.purpose(),
+            &mut self.projection,
+        );
         Ok(after.map(|after| compare(mesh, &namespace.id, &spec, peers, &after)))
     }
 }

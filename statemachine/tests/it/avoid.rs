@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use meshkit_statemachine::{
     DrainPeer, EndMoveStep, Hold, HoldShard, PeerId, PlaceCopies, StepEnd,
+    load::Loads,
     plan::{
         avoid::Avoid,
         reconcile::{self, Round},
@@ -38,7 +39,7 @@ impl Leader {
     fn pass(&mut self, world: &mut World, odd: &PeerId, says: Says) -> Round {
         let mesh = world.state.mesh.clone();
         self.avoid.look(&mesh, world.now_ms);
-        let round = reconcile::round(&mesh, world.now_ms, &self.avoid);
+        let round = reconcile::round(&mesh, world.now_ms, &self.avoid, &Loads::default());
         self.avoid.expect(&mesh, &round.begin);
         for (_, _, to, _) in &round.begin {
             *self.begun.entry(to.clone()).or_default() += 1;

@@ -4,6 +4,7 @@ use meshkit_statemachine::{
     AdvanceDrainPeers, AdvanceReshape, BeginMoves, CancelOperation, Command, CreateNamespace, DrainPeer, DrainPeers,
     EndMoveStep, FinalizeUpgrade, MeshId, PatchPeer, PeerId, PlaceCopies, Rejection, ReshapeNamespace, StepEnd,
     UndrainPeer,
+    load::Loads,
     plan::{reshape, simulate::Scenario},
     record::{Attributes, HandOff, Health, Namespace, NamespacePhase, NamespaceSpec, OperationState, StrategyKind},
 };
@@ -25,7 +26,7 @@ fn ring(world: &World) -> NamespaceSpec {
 }
 
 fn command(world: &World, spec: NamespaceSpec, ceiling: Option<u32>) -> Command {
-    let target = reshape::target(&world.state.mesh, &namespace(world), &spec, &|| true).unwrap();
+    let target = reshape::target(&world.state.mesh, &namespace(world), &spec, &Loads::default(), &|| true).unwrap();
     let (id, moved_permille_max) = (orders(), ceiling);
     ReshapeNamespace {
         id,
@@ -89,12 +90,12 @@ fn pass(world: &mut World) -> bool {
         }
         return true;
     }
-    let copies = reshape::copies(&world.state.mesh, &namespace);
+    let copies = reshape::copies(&world.state.mesh, &namespace, &Loads::default());
     for batch in copies.chunks(500) {
         let copies = batch.to_vec();
         world.run(PlaceCopies { copies }.into()).unwrap();
     }
-    let placed = reshape::copies(&world.state.mesh, &namespace);
+    let placed = reshape::copies(&world.state.mesh, &namespace, &Loads::default());
     assert!(placed.is_empty(), "the step comes to its end: {placed:?}");
     world.run(advance(operation.done, true)).unwrap();
     true
@@ -255,7 +256,14 @@ fn what_cannot_be_reshaped_is_refused_and_says_why() {
 #[test]
 fn shards_that_are_held_stay_where_they_are() {
     let mut world = grown(100, 0);
-    let target = reshape::target(&world.state.mesh, &namespace(&world), &ring(&world), &|| true).unwrap();
+    let target = reshape::target(
+        &world.state.mesh,
+        &namespace(&world),
+        &ring(&world),
+        &Loads::default(),
+        &|| true,
+    )
+    .unwrap();
     let held = (0..100).find(|index| target.owner(*index) != shard(&world, *index).owner.as_ref());
     let held = held.unwrap();
     let planned = command(&world, ring(&world), Some(1_000));
@@ -401,7 +409,7 @@ fn copies_of_shards_that_wait_for_an_owner_stay() {
     let before = world.state.mesh.clone();
     let owned = before.owned_by(&going).count();
     assert!(owned > 0 && before.copied_by(&going).next().is_some());
-    let copies = reshape::copies(&before, &namespace(&world));
+    let copies = reshape::copies(&before, &namespace(&world), &Loads::default());
     assert_eq!(copies.len(), 60 - owned, "all others get one copy more");
     // The step sees to it that nothing is left to do.
     assert!(pass(&mut world));

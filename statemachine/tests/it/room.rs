@@ -2,6 +2,7 @@
 
 use meshkit_statemachine::{
     BeginMoves, DrainPeer, EndMoveStep, StepEnd,
+    load::Loads,
     plan::{avoid::Avoid, reconcile},
     record::{HandOff, Health, Operation, OperationState},
 };
@@ -31,7 +32,7 @@ fn a_drain_moves_no_more_at_once_than_the_limits_say_and_counts_what_has_moved()
     assert_eq!(drain(&world).detail, format!("waits for {owned} shards to move"));
     let mut moved = 0;
     while moved < owned {
-        let round = reconcile::round(&world.state.mesh, world.now_ms, &Avoid::default());
+        let round = reconcile::round(&world.state.mesh, world.now_ms, &Avoid::default(), &Loads::default());
         // 16 at once: of the peer, and of the namespace.
         assert_eq!(round.begin.len() as u64, 16.min(owned - moved));
         assert_eq!(round.waiting, (owned - moved).saturating_sub(16));
@@ -39,7 +40,7 @@ fn a_drain_moves_no_more_at_once_than_the_limits_say_and_counts_what_has_moved()
         let planned = moves.len();
         world.run(BeginMoves { moves, operation }.into()).unwrap();
         assert_eq!(world.state.mesh.moving().count(), planned, "all that was planned");
-        let full = reconcile::round(&world.state.mesh, world.now_ms, &Avoid::default());
+        let full = reconcile::round(&world.state.mesh, world.now_ms, &Avoid::default(), &Loads::default());
         assert!(full.is_idle(), "nothing is proposed while there is no room: {full:?}");
         let moving: Vec<_> = world.state.mesh.moving().cloned().collect();
         for shard in moving {
@@ -78,12 +79,12 @@ fn what_nobody_can_take_is_counted_and_not_planned() {
             world.run(observe(&peer_id(peer), from, to)).unwrap();
         }
     }
-    let round = reconcile::round(&world.state.mesh, world.now_ms, &Avoid::default());
+    let round = reconcile::round(&world.state.mesh, world.now_ms, &Avoid::default(), &Loads::default());
     assert!(round.is_idle(), "{round:?}");
     assert_eq!((round.stuck, round.waiting), (30, 0));
     // One comes back: it takes all that it may at once.
     world.run(observe(&peer_id(0), Health::Dead, Health::Alive)).unwrap();
-    let round = reconcile::round(&world.state.mesh, world.now_ms, &Avoid::default());
+    let round = reconcile::round(&world.state.mesh, world.now_ms, &Avoid::default(), &Loads::default());
     let id = orders();
     let owned = world.state.mesh.shards_of(&id);
     let away = owned.filter(|shard| shard.owner.as_ref() != Some(&peer_id(0))).count();

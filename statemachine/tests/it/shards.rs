@@ -6,6 +6,7 @@ use meshkit_statemachine::{
     BeginMoves, CancelOperation, Command, CordonPeer, CreateNamespace, DeleteNamespace, DrainPeer, EndMoveStep, Hold,
     HoldShard, MeshState, MoveShard, NamespaceId, ObservePeers, OperationId, PeerId, PlaceCopies, Placement, Rejection,
     ShapeNamespace, StepEnd, is_quiet,
+    load::Loads,
     plan::{
         avoid::Avoid,
         reconcile,
@@ -24,7 +25,7 @@ use crate::world::{World, peer_id, register};
 
 /// Plays a scenario on a namespace, to the end.
 pub fn simulate(mesh: &MeshState, namespace: &Namespace, scenario: &Scenario) -> Result<Simulation, Rejection> {
-    let played = Stage::new(mesh, scenario)?.play(mesh, namespace, &|| true)?;
+    let played = Stage::new(mesh, scenario, &Loads::default())?.play(mesh, namespace, &|| true)?;
     Ok(played.unwrap())
 }
 
@@ -490,7 +491,7 @@ fn two_states_differ_in_what_moved_between_them() {
 
 /// One round of the controller, and what peers that act answer. Answers whether anything was done.
 pub fn reconcile(world: &mut World, acknowledges: impl Fn(&PeerId) -> bool) -> bool {
-    let round = reconcile::round(&world.state.mesh, world.now_ms, &Avoid::default());
+    let round = reconcile::round(&world.state.mesh, world.now_ms, &Avoid::default(), &Loads::default());
     let idle = round.is_idle();
     for end in round.end {
         world.run(end.into()).unwrap();
@@ -568,7 +569,7 @@ fn a_drain_moves_everything_that_the_peer_holds() {
 #[test]
 fn replicas_that_nobody_could_hold_are_placed_when_somebody_comes() {
     let mut world = world(1, 20, 2, HandOff::Exclusive);
-    assert!(reconcile::round(&world.state.mesh, world.now_ms, &Avoid::default()).is_idle());
+    assert!(reconcile::round(&world.state.mesh, world.now_ms, &Avoid::default(), &Loads::default()).is_idle());
     for peer in 1..4 {
         world.run(register(peer)).unwrap();
     }
@@ -602,7 +603,7 @@ fn the_shards_of_a_dead_peer_go_to_those_who_hold_copies() {
         .collect();
     world.run(observe(&dead, Health::Alive, Health::Suspect)).unwrap();
     assert!(
-        reconcile::round(&world.state.mesh, world.now_ms, &Avoid::default()).is_idle(),
+        reconcile::round(&world.state.mesh, world.now_ms, &Avoid::default(), &Loads::default()).is_idle(),
         "a suspect keeps what it has"
     );
     world.run(observe(&dead, Health::Suspect, Health::Dead)).unwrap();
@@ -632,7 +633,7 @@ fn a_move_that_nobody_works_on_is_given_up() {
     let owner = shard(&world, 0).owner;
     let to = another(&world, 0, 3);
     world.run(move_to(0, &to)).unwrap();
-    assert!(reconcile::round(&world.state.mesh, world.now_ms, &Avoid::default()).is_idle());
+    assert!(reconcile::round(&world.state.mesh, world.now_ms, &Avoid::default(), &Loads::default()).is_idle());
     world.now_ms += 60_000;
     settle(&mut world, |_| false);
     assert_eq!(

@@ -1,0 +1,128 @@
+//! A compact table of shard owners, updated from the differences between states.
+//!
+//! A pass over it is plain arithmetic. A pass over a million shard records would take many times as long.
+
+use std::collections::BTreeMap;
+
+use crate::{
+    MeshState, NamespaceId, PeerId, Revision,
+    record::{Shard, ShardId},
+};
+
+/// The owner of a shard that has none. It is beyond the end of every list of peers.
+const NO_OWNER: u32 = u32::MAX;
+
+/// The last time that a peer gained or lost a shard.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct LastMove {
+    pub revision: Revision,
+    pub mesh_ms: u64,
+}
+
+/// The changes that one update found.
+#[derive(Debug, Default)]
+pub(super) struct Changes {
+    /// True if a peer or a namespace changed.
+    pub records: bool,
+    /// True if a shard has another owner.
+    pub owners: bool,
+    /// Namespaces that were deleted, and perhaps created again.
+    pub deleted: Vec<NamespaceId>,
+}
+
+/// The owner of every shard.
+#[derive(Debug, Default, Clone)]
+pub(super) struct Ownership {
+    mesh: MeshState,
+    /// All peers, in order of id.
+    peers: Vec<PeerId>,
+    /// One per peer.
+    pub last_moves: Vec<LastMove>,
+    /// The index of each shard's owner.
+    pub owners: BTreeMap<NamespaceId, Vec<u32>>,
+}
+
+impl Ownership {
+    pub fn peer_count(&self) -> usize {
+        self.peers.len()
+    }
+
+    pub fn is_owner(&self, peer: usize, shard: &ShardId) -> bool {
+        let owner = self
+            .owners
+            .get(&shard.namespace)
+            .and_then(|owners| owners.get(shard.index as usize));
+        owner.is_some_and(|owner| *owner as usize == peer)
+    }
+
+    pub fn update(&mut self, mesh: &MeshState) -> Changes {
+        let earlier = std::mem::replace(&mut self.mesh, mesh.clone());
+        let mut changes = Changes {
+            records: mesh.peers_or_namespaces_changed_since(&earlier),
+            ..Changes::default()
+        };
+        if changes.records {
+            self.renumber_peers(mesh);
+        }
+        let created = |mesh: &MeshState, id: &NamespaceId| mesh.namespace(id).map(|namespace| namespace.meta.created);
+        for (id, shard) in mesh.shards_changed_since(&earlier) {
+            let owner = shard.and_then(|shard| shard.owner.as_ref());
+            let owner = owner.map_or(NO_OWNER, |owner| index_of(&self.peers, owner));
+            let owners = self.owners.entry(id.namespace.clone()).or_default();
+            let index = id.index as usize;
+            owners.resize(owners.len().max(index + 1), NO_OWNER);
+            let previous = std::mem::replace(&mut owners[index], owner);
+            if previous == owner {
+                continue;
+            }
+            changes.owners = true;
+            for peer in [previous, owner] {
+                if let Some(last) = self.last_moves.get_mut(peer as usize) {
+                    *last = (*last).max(moved_at(shard, &earlier, mesh));
+                }
+            }
+        }
+        if changes.records {
+            let ids = earlier.namespaces_after(None).map(|namespace| &namespace.id);
+            changes.deleted = ids
+                .filter(|id| created(&earlier, id) != created(mesh, id))
+                .cloned()
+                .collect();
+            self.owners.retain(|id, _| mesh.namespace(id).is_some());
+        }
+        changes
+    }
+
+    fn renumber_peers(&mut self, mesh: &MeshState) {
+        let peers: Vec<PeerId> = mesh.peers_after(None).map(|peer| peer.id.clone()).collect();
+        if peers == self.peers {
+            return;
+        }
+        let renumbered: Vec<u32> = self.peers.iter().map(|id| index_of(&peers, id)).collect();
+        for owner in self.owners.values_mut().flatten() {
+            *owner = renumbered.get(*owner as usize).copied().unwrap_or(NO_OWNER);
+        }
+        let last_moves = peers
+            .iter()
+            .map(|id| self.last_moves.get(index_of(&self.peers, id) as usize));
+        self.last_moves = last_moves.map(|last| last.copied().unwrap_or_default()).collect();
+        self.peers = peers;
+    }
+}
+
+fn index_of(peers: &[PeerId], id: &PeerId) -> u32 {
+    peers.binary_search(id).map_or(NO_OWNER, |index| index as u32)
+}
+
+/// Dates a change between two states. Records carry only wall time, so the two states' mesh times bound the result.
+fn moved_at(shard: Option<&Shard>, earlier: &MeshState, mesh: &MeshState) -> LastMove {
+    let stamp = mesh.stamp();
+    let age_ms = shard.map_or(0, |shard| stamp.wall_ms.saturating_sub(shard.meta.changed_wall_ms));
+    LastMove {
+        revision: shard.map_or(mesh.position(), |shard| shard.meta.changed).revision,
+        mesh_ms: stamp
+            .mesh_time_ms
+            .saturating_sub(age_ms)
+            .max(earlier.stamp().mesh_time_ms),
+    }
+}

@@ -1,0 +1,99 @@
+//! Groups peers into pools. Two services in one mesh may report load in different units, and cannot relieve each other.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use crate::{
+    MeshState, NamespaceId,
+    presence::Known,
+    record::{Health, NamespaceSpec, Peer, StrategyKind},
+    selector::Selector,
+};
+
+/// Returns the peers that may own a namespace's shards, whatever their health, as indexes into all peers in order of id.
+///
+/// These are the peers that the namespace selects. If one in its preferred region can keep shards, only that region counts.
+#[must_use]
+pub fn eligible_owners(mesh: &MeshState, spec: &NamespaceSpec) -> Vec<usize> {
+    let Ok(selector) = Selector::parse(&spec.peers, mesh.feature_level()) else {
+        return Vec::new();
+    };
+    let peers = mesh.peers_after(None).map(|peer| &**peer).enumerate();
+    let mut selected: Vec<(usize, &Peer)> = peers.filter(|(_, peer)| selector.matches(&peer.spec.labels)).collect();
+    if let Some(region) = preferred_region(spec) {
+        let stays = |peer: &Peer| peer.health != Health::Dead && !Known::of(peer).going;
+        if selected
+            .iter()
+            .any(|(_, peer)| peer.spec.region == region && stays(peer))
+        {
+            selected.retain(|(_, peer)| peer.spec.region == region);
+        }
+    }
+    selected.into_iter().map(|(index, _)| index).collect()
+}
+
+/// Returns the region in which a namespace wants its owners, if any.
+pub(crate) fn preferred_region(spec: &NamespaceSpec) -> Option<&str> {
+    (spec.strategy == StrategyKind::Locality && !spec.region.is_empty()).then_some(&spec.region)
+}
+
+/// The pools of a mesh. Peers are indexes into all peers in order of id.
+#[derive(Debug, Default, Clone)]
+pub(super) struct Pools {
+    pub members: Vec<Vec<usize>>,
+    pub of_peer: Vec<Option<usize>>,
+    pub of_namespace: Arc<BTreeMap<NamespaceId, usize>>,
+}
+
+impl Pools {
+    /// Finds the pools by union-find. Evaluates each distinct selector once.
+    pub fn of(mesh: &MeshState) -> Self {
+        let mut parents = vec![None; mesh.peer_count() as usize];
+        let mut by_selector = BTreeMap::new();
+        let mut first_owners = Vec::new();
+        for namespace in mesh.namespaces_after(None) {
+            let spec = &namespace.spec;
+            let known = by_selector.entry((&spec.peers, preferred_region(spec)));
+            let first = known.or_insert_with(|| unite(&mut parents, &eligible_owners(mesh, spec)));
+            first_owners.extend(first.map(|peer| (&namespace.id, peer)));
+        }
+        let mut by_root: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
+        for peer in 0..parents.len() {
+            if parents[peer].is_some() {
+                by_root.entry(root(&mut parents, peer)).or_default().push(peer);
+            }
+        }
+        let members: Vec<Vec<usize>> = by_root.into_values().collect();
+        let mut of_peer = vec![None; parents.len()];
+        for (pool, peers) in members.iter().enumerate() {
+            for peer in peers {
+                of_peer[*peer] = Some(pool);
+            }
+        }
+        let of_namespace = first_owners
+            .into_iter()
+            .filter_map(|(id, peer)| Some((id.clone(), of_peer[peer]?)));
+        Self {
+            of_namespace: Arc::new(of_namespace.collect()),
+            members,
+            of_peer,
+        }
+    }
+}
+
+/// Puts peers into one set, and returns one of its peers. A peer without a parent is in no set.
+fn unite(parents: &mut [Option<usize>], peers: &[usize]) -> Option<usize> {
+    let first = root(parents, *peers.first()?);
+    for peer in peers {
+        let other = root(parents, *peer);
+        parents[other] = Some(first);
+    }
+    Some(first)
+}
+
+fn root(parents: &mut [Option<usize>], mut peer: usize) -> usize {
+    while let Some(parent) = parents[peer].filter(|parent| *parent != peer) {
+        parents[peer] = parents[parent];
+        peer = parent;
+    }
+    peer
+}

@@ -1,0 +1,279 @@
+//! One additive scorer's estimate for every shard.
+//!
+//! Estimates are kept per shard, so they travel with a move. History kept per peer would still show a relieved peer
+//! as overloaded, and the rebalancer would overshoot.
+
+use std::collections::BTreeMap;
+
+use super::{
+    Scorer,
+    figures::{Figure, PeerInput},
+    loads::scale,
+    ownership::{Changes, LastMove, Ownership},
+    smoothing::{Estimate, GAIN_FULL, Gauge, Horizon, Smoother, TIME_CONSTANT_MS},
+};
+use crate::{
+    NamespaceId, PeerId, Revision,
+    presence::{Heard, HotShard, Terms},
+    record::{Health, ShardId},
+};
+
+/// Estimates are fixed-point numbers: a peer's load may be smaller than its number of shards.
+pub(super) const FRACTION_BITS: u32 = 16;
+/// Marks a shard that no report has covered.
+pub(super) const UNKNOWN: Estimate = Estimate::of(u64::MAX);
+/// Smoothing ends once a peer's figures have been constant for this long.
+const CONVERGED_AFTER_MS: u64 = 4 * TIME_CONSTANT_MS;
+
+/// The longest period over which the SDK averages load.
+const MEASURED_OVER_MS: u64 = 6_000;
+
+/// The sum over those shards of a peer that have an estimate.
+#[derive(Debug, Default, Clone, Copy)]
+pub(super) struct PeerSum {
+    pub shards: u64,
+    pub load: Estimate,
+}
+
+/// One scorer's estimates.
+#[derive(Debug, Default, Clone)]
+pub(super) struct Series {
+    pub shards: BTreeMap<NamespaceId, Vec<Estimate>>,
+    /// One per peer.
+    pub sums: Vec<PeerSum>,
+    /// One per peer.
+    pub figures: Vec<Figure>,
+    histories: BTreeMap<PeerId, History>,
+}
+
+/// The inputs of one observation.
+pub(super) struct Observation<'a> {
+    pub peers: &'a [PeerInput<'a>],
+    pub ownership: &'a Ownership,
+    pub changes: &'a Changes,
+    pub terms: Terms,
+}
+
+/// A peer's reported load, for the shards that it had since a move.
+#[derive(Debug, Default, Clone, PartialEq, Eq)]
+struct Sample {
+    load: u64,
+    hottest: Vec<HotShard>,
+    last_move: LastMove,
+}
+
+/// The smoothing state of one peer.
+#[derive(Debug, Default, Clone)]
+struct History {
+    capacity: Gauge,
+    smoother: Smoother,
+    sample: Sample,
+    constant_since_ms: u64,
+    /// True if the smoothed estimates equal `sample`, so that the same sample again changes nothing.
+    converged: bool,
+}
+
+/// A sample, split over the peer's shards.
+struct Split {
+    hottest: BTreeMap<ShardId, u64>,
+    /// The load of each other shard.
+    other: u64,
+    gain: u64,
+}
+
+impl Split {
+    /// Removes the estimates of the peer's shards.
+    const FORGET: Self = Self {
+        hottest: BTreeMap::new(),
+        other: UNKNOWN.recent,
+        gain: GAIN_FULL,
+    };
+}
+
+impl Series {
+    /// Samples the new reports. Returns true if an estimate or an owner may have changed.
+    pub fn observe(&mut self, scorer: &dyn Scorer, figures: Vec<Figure>, observation: &Observation<'_>) -> bool {
+        let Observation {
+            peers,
+            ownership,
+            changes,
+            terms,
+        } = *observation;
+        let moved = changes.records || changes.owners || self.sums.is_empty();
+        if moved {
+            self.resize(observation);
+            self.add_up(ownership);
+        }
+        let splits = peers.iter().zip(&figures).enumerate().map(|(index, (input, figure))| {
+            if *figure == Figure::Missing {
+                self.histories.remove(&input.peer.id);
+            }
+            let (heard, (load, capacity)) = input.heard.zip(figure.valid())?;
+            let history = self.histories.entry(input.peer.id.clone()).or_default();
+            let is_new = input.is_new || history.capacity.get(Horizon::Recent).is_none();
+            if is_new {
+                history.capacity.sample(capacity, heard.last_ms);
+            }
+            if input.shards == 0 {
+                history.smoother = Smoother::inheriting(heard.last_ms);
+                return None;
+            }
+            let (sum, last_move) = (self.sums[index], ownership.last_moves[index]);
+            // A peer that fell silent before it measured its shards must not pass them on as idle.
+            let is_unmeasured = load == 0 && (sum.shards == 0 || history.smoother.is_empty());
+            if is_unmeasured && matches!(input.peer.health, Health::Suspect | Health::Dead) {
+                return (sum.shards > 0).then_some(Split::FORGET);
+            }
+            // An outdated report is still better than no estimate at all.
+            if sum.shards > 0 && !(is_new && covers(heard, last_move, terms)) {
+                return None;
+            }
+            let sample = Sample {
+                load,
+                hottest: scorer.hottest(&heard.report),
+                last_move,
+            };
+            let smoothed = (sum.shards == input.shards).then_some(sum.load.smoothed);
+            let gain = history.record(sample, smoothed, heard.last_ms, terms)?;
+            Some(
+                history
+                    .sample
+                    .split(input.shards, gain, |shard| ownership.is_owner(index, shard)),
+            )
+        });
+        let splits: Vec<Option<Split>> = splits.collect();
+        self.figures = figures;
+        let sampled = splits.iter().any(Option::is_some);
+        if sampled {
+            self.apply(&splits, ownership);
+            self.add_up(ownership);
+        }
+        moved || sampled
+    }
+
+    pub fn capacity(&self, peer: &PeerId, horizon: Horizon) -> Option<u64> {
+        self.histories.get(peer)?.capacity.get(horizon)
+    }
+
+    /// Gives `shards` the shape of the table of owners, and forgets peers that are gone.
+    fn resize(&mut self, observation: &Observation<'_>) {
+        for id in &observation.changes.deleted {
+            self.shards.remove(id);
+        }
+        for (id, owners) in &observation.ownership.owners {
+            self.shards.entry(id.clone()).or_default().resize(owners.len(), UNKNOWN);
+        }
+        let peers = observation.peers;
+        self.histories
+            .retain(|id, _| peers.binary_search_by(|input| input.peer.id.cmp(id)).is_ok());
+    }
+
+    /// Calls `visit` with the index of every shard's owner, and the shard's estimate.
+    fn for_each(&mut self, ownership: &Ownership, mut visit: impl FnMut(usize, &mut Estimate)) {
+        for (estimates, owners) in self.shards.values_mut().zip(ownership.owners.values()) {
+            for (estimate, owner) in estimates.iter_mut().zip(owners) {
+                visit(*owner as usize, estimate);
+            }
+        }
+    }
+
+    fn add_up(&mut self, ownership: &Ownership) {
+        let mut sums = vec![PeerSum::default(); ownership.peer_count()];
+        self.for_each(ownership, |owner, estimate| {
+            if let Some(sum) = sums.get_mut(owner)
+                && *estimate != UNKNOWN
+            {
+                sum.shards += 1;
+                sum.load.recent = sum.load.recent.saturating_add(estimate.recent);
+                sum.load.smoothed = sum.load.smoothed.saturating_add(estimate.smoothed);
+            }
+        });
+        self.sums = sums;
+    }
+
+    fn apply(&mut self, splits: &[Option<Split>], ownership: &Ownership) {
+        self.for_each(ownership, |owner, estimate| {
+            if let Some(Some(split)) = splits.get(owner) {
+                estimate.recent = split.other;
+            }
+        });
+        for (id, load) in splits.iter().flatten().flat_map(|split| &split.hottest) {
+            if let Some(estimates) = self.shards.get_mut(&id.namespace) {
+                estimates[id.index as usize].recent = *load;
+            }
+        }
+        self.for_each(ownership, |owner, estimate| {
+            if let Some(Some(split)) = splits.get(owner) {
+                estimate.smooth(split.gain);
+            }
+        });
+    }
+}
+
+/// Returns true if a report describes the shards that the peer has had since its last move.
+fn covers(heard: &Heard, last_move: LastMove, terms: Terms) -> bool {
+    let seen = heard.report.seen_revision;
+    // Peers without the SDK may send no revision, or always the same.
+    let wait_ms = if seen == Revision(0) || seen >= last_move.revision {
+        0
+    } else {
+        terms.suspect_after_ms
+    };
+    heard.last_ms >= last_move.mesh_ms.saturating_add(wait_ms)
+}
+
+impl History {
+    /// Records a sample, and returns its gain; `None` if it changes no estimate.
+    /// `smoothed` is the sum of the peer's estimates, if all its shards have one.
+    fn record(&mut self, sample: Sample, smoothed: Option<u64>, now_ms: u64, terms: Terms) -> Option<u64> {
+        if sample != self.sample || smoothed.is_none() {
+            (self.sample, self.constant_since_ms, self.converged) = (sample, now_ms, false);
+        }
+        if smoothed.is_none() {
+            self.smoother = Smoother::default();
+        }
+        // Peers average over a period, so the first reports after a move are partly about other shards.
+        let period_ms = terms.beat_every_ms().max(MEASURED_OVER_MS);
+        let is_clean = now_ms >= self.sample.last_move.mesh_ms.saturating_add(period_ms);
+        let estimate = Estimate {
+            recent: self.sample.load << FRACTION_BITS,
+            smoothed: smoothed.unwrap_or_default(),
+        };
+        let mut gain = if is_clean {
+            self.smoother.gain(estimate, now_ms)
+        } else {
+            0
+        };
+        if self.converged {
+            return None;
+        }
+        if self.smoother.is_empty() || now_ms.saturating_sub(self.constant_since_ms) >= CONVERGED_AFTER_MS {
+            gain = GAIN_FULL;
+        }
+        self.converged = gain == GAIN_FULL;
+        Some(gain)
+    }
+}
+
+impl Sample {
+    /// Splits the load over the peer's shards. The parts add up to the reported total, whatever `hottest` claims.
+    fn split(&self, shards: u64, gain: u64, is_owner: impl Fn(&ShardId) -> bool) -> Split {
+        let owned = self.hottest.iter().filter(|shard| is_owner(&shard.id));
+        let mut hottest: BTreeMap<ShardId, u64> = owned.map(|shard| (shard.id.clone(), shard.load)).collect();
+        let claimed: u128 = hottest.values().map(|load| u128::from(*load)).sum();
+        let total = self.load << FRACTION_BITS;
+        for load in hottest.values_mut() {
+            *load = scale(*load, total.into(), claimed.max(self.load.into()));
+        }
+        let rest = total.saturating_sub(hottest.values().sum());
+        let others = shards.saturating_sub(hottest.len() as u64);
+        if others == 0 {
+            hottest.values_mut().for_each(|load| *load += rest / shards);
+        }
+        Split {
+            hottest,
+            other: scale(rest, 1, others.into()),
+            gain,
+        }
+    }
+}

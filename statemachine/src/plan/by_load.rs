@@ -1,0 +1,115 @@
+//! Layouts of whole namespaces that respect the peers' reports. Without reports they equal the strategy's own.
+
+use std::cmp::Reverse;
+
+use super::{
+    shards::{Layout, Members, Purpose, about_to_drain, is_served, layout, layout_while},
+    targets::{Projection, Readiness, Targets},
+};
+use crate::{
+    MeshState, PeerId,
+    load::{Loads, preferred_region},
+    record::{Namespace, NamespaceSpec, Shard, ShardStatus},
+};
+
+/// Returns the members with busy, unfit and stopping peers marked as taking nothing.
+pub(super) fn ready(members: Members, loads: &Loads) -> Members {
+    members.taking_only(|peer| Readiness::of(loads, peer).takes())
+}
+
+/// Sorts shards so that the light ones come last, and even out what the heavy ones left uneven.
+pub(super) fn heaviest_first(shards: &mut [&Shard], loads: &Loads) {
+    shards.sort_by_cached_key(|shard| Reverse(loads.shard(&shard.id)));
+}
+
+/// Places a namespace that is being created. Its shards have no load yet, so the strategy spreads them by count.
+#[must_use]
+pub fn first_layout(mesh: &MeshState, namespace: &Namespace, loads: &Loads) -> Layout {
+    let spec = &namespace.spec;
+    let all = Members::of(mesh, spec).keeping(&about_to_drain(mesh));
+    let region = preferred_region(spec).filter(|region| all.members.iter().any(|member| member.region == *region));
+    let owners = |members: &Members| {
+        let takers = members.members.iter().filter(|member| member.takes);
+        takers
+            .filter(|member| region.is_none_or(|region| member.region == region))
+            .count()
+    };
+    let ready = ready(all.clone(), loads);
+    let has_room = |peer: &PeerId| loads.peer(peer).is_none_or(|peer| !peer.overloaded);
+    let with_room = ready.clone().taking_only(has_room);
+    // A whole namespace on a minority of the peers would overload those instead.
+    let members = if owners(&with_room) * 2 > owners(&ready) {
+        with_room
+    } else if owners(&ready) > 0 {
+        ready
+    } else {
+        all.taking_only(|peer| Readiness::of(loads, peer) != Readiness::Stopping)
+    };
+    layout(mesh, &namespace.id, spec, members, Purpose::Repair)
+}
+
+/// Places a namespace's shards under `spec`, and adds the moves to `projection`. Returns `None` once no longer `wanted`.
+///
+/// The strategy proposes the moves. If peers report load, a shard that has to move goes to the emptiest peer,
+/// and any other move must even out load. A shard in its cooldown moves only if it has to.
+pub(super) fn next_layout(
+    wanted: &dyn Fn() -> bool,
+    mesh: &MeshState,
+    namespace: &Namespace,
+    spec: &NamespaceSpec,
+    members: Members,
+    purpose: Purpose,
+    projection: &mut Projection<'_>,
+) -> Option<Layout> {
+    let (id, loads) = (&namespace.id, projection.loads());
+    let ready = ready(members.clone(), loads);
+    // A member that takes nothing also gives nothing up. That suits a repair, but a reshape may relieve a busy peer.
+    let proposing = match purpose {
+        Purpose::Repair => &ready,
+        Purpose::Balance => &members,
+    };
+    let proposed = layout_while(wanted, mesh, id, spec, proposing.clone(), purpose)?;
+    let mut targets = Targets::new(mesh, id, spec, &members, projection);
+    let mut owners = proposed.map.owners.clone();
+    let movable = mesh
+        .shards_of(id)
+        .take(owners.len())
+        .map(|shard| &**shard)
+        .filter(|shard| shard.status == ShardStatus::Active);
+    let moves =
+        |shard: &&Shard| shard.owner.is_none() || proposed.owner(shard.id.index as usize) != shard.owner.as_ref();
+    let mut moving: Vec<&Shard> = movable.filter(moves).collect();
+    heaviest_first(&mut moving, loads);
+    moving.sort_by_cached_key(|shard| targets.lasting_owner(shard).is_some());
+    for shard in moving {
+        wanted().then_some(())?;
+        let Some(owner) = owners.get_mut(shard.id.index as usize) else {
+            continue;
+        };
+        let (from, proposal) = (targets.lasting_owner(shard), owner.filter(|to| targets.takes(*to)));
+        let to = match from {
+            Some(_) if is_resting(mesh, namespace, shard) => None,
+            Some(from) => proposal.filter(|to| !targets.is_measured || targets.evens_out(shard, from, *to)),
+            None => proposal
+                .filter(|_| !targets.is_measured)
+                .or_else(|| targets.choose(shard, is_served(mesh, shard)))
+                .or(*owner),
+        };
+        if let Some(to) = to {
+            targets.add_move(shard, to);
+        }
+        *owner = to.or(from);
+    }
+    if owners == proposed.map.owners && proposed.members == ready {
+        return Some(proposed);
+    }
+    Layout::with_owners(wanted, mesh, id, spec, ready, &owners)
+}
+
+/// Returns true if the rebalancer moved the shard less than its cooldown ago.
+fn is_resting(mesh: &MeshState, namespace: &Namespace, shard: &Shard) -> bool {
+    let rested_ms = shard
+        .balanced_ms
+        .map(|moved_ms| mesh.stamp().mesh_time_ms.saturating_sub(moved_ms));
+    rested_ms.is_some_and(|rested_ms| rested_ms < namespace.rebalance.shard_rest_ms)
+}

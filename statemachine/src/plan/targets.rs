@@ -1,0 +1,293 @@
+//! Chooses owners by load for shards that have to move.
+//!
+//! Placement by shard count would refill a peer that the rebalancer has just relieved, because it owns few shards.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::shards::Members;
+use crate::{
+    MeshState, NamespaceId, PeerId,
+    load::{Exclusion, LoadUnit, Loads, PeerLoad, preferred_region, scale},
+    record::{NamespaceSpec, Shard, StrategyKind},
+    strategy::Member,
+};
+
+/// A peer's readiness for more shards, by its latest report. The best comes first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Readiness {
+    /// Nothing in its report speaks against it.
+    Ready,
+    /// Its load is unknown, because its figures are implausible. Ready peers go first.
+    Doubtful,
+    /// It is busy or unfit. It receives only shards that would otherwise stay unserved.
+    LastResort,
+    /// It is about to stop, and receives nothing.
+    Stopping,
+}
+
+impl Readiness {
+    /// Returns a peer's readiness. Its status and health are a matter of [`Members`].
+    #[must_use]
+    pub fn of(loads: &Loads, peer: &PeerId) -> Self {
+        let peer = loads.peer(peer);
+        if peer.is_some_and(PeerLoad::is_stopping) {
+            return Self::Stopping;
+        }
+        peer.and_then(|peer| peer.exclusion)
+            .map_or(Self::Ready, |exclusion| match exclusion {
+                Exclusion::HandingOver | Exclusion::Leaving => Self::Stopping,
+                Exclusion::Busy | Exclusion::Unfit => Self::LastResort,
+                Exclusion::Implausible { .. } => Self::Doubtful,
+                Exclusion::Dead
+                | Exclusion::Draining
+                | Exclusion::NeverHeard
+                | Exclusion::Cordoned
+                | Exclusion::Suspect
+                | Exclusion::Unheard => Self::Ready,
+            })
+    }
+
+    /// Returns true if the peer receives copies, and shards that another peer still serves.
+    #[must_use]
+    pub fn takes(self) -> bool {
+        self <= Self::Doubtful
+    }
+}
+
+/// Load in points, and a number of shards.
+#[derive(Debug, Default, Clone, Copy)]
+struct Holding {
+    load: u64,
+    shards: u64,
+}
+
+/// The peers' loads once the moves that run, and those chosen so far, have ended. One projection spans all namespaces.
+#[derive(Debug)]
+pub struct Projection<'a> {
+    loads: &'a Loads,
+    peers: BTreeMap<PeerId, Holding>,
+}
+
+impl<'a> Projection<'a> {
+    /// Starts from the present loads and the moves that run.
+    #[must_use]
+    pub fn new(mesh: &MeshState, loads: &'a Loads) -> Self {
+        let holding = |peer: &PeerLoad| Holding {
+            load: peer.load + peer.surge,
+            shards: peer.shards,
+        };
+        let peers = loads.peers().iter().map(|peer| (peer.id.clone(), holding(peer)));
+        let mut projection = Self {
+            loads,
+            peers: peers.collect(),
+        };
+        for shard in mesh.moving() {
+            if let Some(moving) = &shard.moving {
+                projection.add_move(shard, &moving.to);
+            }
+        }
+        projection
+    }
+
+    pub(super) fn loads(&self) -> &'a Loads {
+        self.loads
+    }
+
+    fn add_move(&mut self, shard: &Shard, to: &PeerId) {
+        let load = self.loads.shard(&shard.id);
+        if let Some(source) = shard.owner.as_ref().and_then(|owner| self.peers.get_mut(owner)) {
+            source.load = source.load.saturating_sub(load);
+            source.shards = source.shards.saturating_sub(1);
+        }
+        let target = self.peers.entry(to.clone()).or_default();
+        target.load = target.load.saturating_add(load);
+        target.shards += 1;
+    }
+
+    fn of(&self, peer: &PeerId) -> Holding {
+        self.peers.get(peer).copied().unwrap_or_default()
+    }
+}
+
+/// One member of a namespace, as a possible owner.
+#[derive(Debug)]
+struct Candidate {
+    readiness: Readiness,
+    /// False if the namespace prefers another region.
+    in_region: bool,
+    capacity: u64,
+    holding: Holding,
+    /// The top of its band, and its limit of shards, once all homeless shards are placed.
+    limit: Holding,
+}
+
+impl Candidate {
+    /// Returns a load relative to the peer's capacity.
+    fn fullness(&self, load: u64) -> u128 {
+        (u128::from(load) << 32) / u128::from(self.capacity)
+    }
+}
+
+/// Chooses owners among the members of one namespace. Peers are indexes into the members.
+#[derive(Debug)]
+pub(super) struct Targets<'a, 'l> {
+    projection: &'a mut Projection<'l>,
+    members: &'a Members,
+    candidates: Vec<Candidate>,
+    /// True if the namespace's peers report load.
+    pub is_measured: bool,
+    spreads_over_zones: bool,
+    /// The best readiness of a member that may own shards.
+    best: Readiness,
+}
+
+impl<'a, 'l> Targets<'a, 'l> {
+    pub fn new(
+        mesh: &MeshState,
+        namespace: &NamespaceId,
+        spec: &NamespaceSpec,
+        members: &'a Members,
+        projection: &'a mut Projection<'l>,
+    ) -> Self {
+        let loads = projection.loads;
+        let pool = loads.namespace_pool(namespace);
+        let all = || members.ids.iter().zip(&members.members);
+        let stays = |id| Readiness::of(loads, id) != Readiness::Stopping;
+        let region =
+            preferred_region(spec).filter(|region| all().any(|(id, member)| member.region == *region && stays(id)));
+        let capacity = |id| {
+            loads
+                .peer(id)
+                .filter(|peer| peer.pool == pool && peer.has_share())
+                .map(|peer| peer.capacity_ppb)
+        };
+        // A peer from outside the pool is assumed to have the pool's capacity per weight.
+        let known = all().filter_map(|(id, member)| Some((u128::from(capacity(id)?), u128::from(member.weight))));
+        let (capacities, weights) = known
+            .reduce(|sum, one| (sum.0 + one.0, sum.1 + one.1))
+            .unwrap_or((1, 1));
+        let candidates = all().map(|(id, member)| Candidate {
+            readiness: Readiness::of(loads, id),
+            in_region: region.is_none_or(|region| member.region == region),
+            capacity: capacity(id)
+                .unwrap_or_else(|| scale(member.weight.into(), capacities, weights))
+                .max(1),
+            holding: projection.of(id),
+            limit: Holding::default(),
+        });
+        let mut targets = Self {
+            candidates: candidates.collect(),
+            projection,
+            members,
+            is_measured: pool.is_some_and(|pool| loads.pools()[pool].unit != LoadUnit::Shards),
+            spreads_over_zones: spec.strategy == StrategyKind::Locality,
+            best: Readiness::Stopping,
+        };
+        let best = targets.takers().map(|(_, candidate)| candidate.readiness).min();
+        targets.best = best.unwrap_or(Readiness::Stopping);
+        targets.set_limits(mesh, namespace);
+        targets
+    }
+
+    /// Divides all that the takers hold, and the namespace's homeless shards, among the takers.
+    fn set_limits(&mut self, mesh: &MeshState, namespace: &NamespaceId) {
+        let (mut total, mut capacity) = (Holding::default(), 0_u128);
+        for (_, candidate) in self.takers().filter(|(_, candidate)| candidate.readiness == self.best) {
+            total.load += candidate.holding.load;
+            total.shards += candidate.holding.shards;
+            capacity += u128::from(candidate.capacity);
+        }
+        let loads = self.projection.loads.shards_of(namespace);
+        for shard in mesh
+            .shards_of(namespace)
+            .filter(|shard| shard.moving.is_none() && self.lasting_owner(shard).is_none())
+        {
+            total.load += loads.get(shard.id.index);
+            total.shards += 1;
+        }
+        let settings = mesh.settings();
+        for candidate in &mut self.candidates {
+            let part = |whole, percent: u64| {
+                scale(
+                    whole,
+                    u128::from(candidate.capacity) * u128::from(percent),
+                    capacity * 100,
+                )
+            };
+            candidate.limit = Holding {
+                load: part(total.load, 100 + settings.rebalance_band_percent),
+                shards: part(total.shards, settings.rebalance_count_max_percent).max(1),
+            };
+        }
+    }
+
+    fn takers(&self) -> impl Iterator<Item = (usize, &Candidate)> {
+        let all = self.candidates.iter().enumerate();
+        all.filter(|(index, candidate)| candidate.in_region && self.members.members[*index].takes)
+    }
+
+    /// Returns a shard's owner, if it is a member in the right region that is not about to stop.
+    pub fn lasting_owner(&self, shard: &Shard) -> Option<usize> {
+        let owner = self.members.index(shard.owner.as_ref()?)?;
+        let candidate = &self.candidates[owner];
+        (candidate.in_region && candidate.readiness != Readiness::Stopping).then_some(owner)
+    }
+
+    pub fn takes(&self, member: usize) -> bool {
+        self.candidates[member].readiness.takes()
+    }
+
+    /// Returns the member that is emptiest with the shard. A holder of a copy goes first, if it stays within its band.
+    pub fn choose(&self, shard: &Shard, is_served: bool) -> Option<usize> {
+        if self.best == Readiness::Stopping || (is_served && !self.best.takes()) {
+            return None;
+        }
+        let load = self.projection.loads.shard(&shard.id);
+        let copies: BTreeSet<usize> = shard
+            .replicas
+            .iter()
+            .filter_map(|peer| self.members.index(peer))
+            .collect();
+        let members = &self.members.members;
+        let ready = self.takers().filter(|(_, candidate)| candidate.readiness == self.best);
+        let best = ready.min_by_key(|(index, candidate)| {
+            let Candidate { holding, limit, .. } = candidate;
+            let in_zone_of_copy = self.spreads_over_zones
+                && copies
+                    .iter()
+                    .any(|copy| copy != index && same_zone(&members[*copy], &members[*index]));
+            let fits = holding.load + load <= limit.load;
+            let has_too_many = holding.shards >= limit.shards;
+            let fullness = candidate.fullness(holding.load + load);
+            (
+                in_zone_of_copy,
+                !fits,
+                fits && has_too_many,
+                !(fits && copies.contains(index)),
+                fullness,
+                holding.shards,
+            )
+        });
+        best.map(|(index, _)| index)
+    }
+
+    /// Returns true if a move leaves its target no fuller than its source.
+    pub fn evens_out(&self, shard: &Shard, from: usize, to: usize) -> bool {
+        let load = self.projection.loads.shard(&shard.id);
+        let (source, target) = (&self.candidates[from], &self.candidates[to]);
+        target.fullness(target.holding.load + load) <= source.fullness(source.holding.load.saturating_sub(load))
+    }
+
+    /// Counts a move, so that later choices see it.
+    pub fn add_move(&mut self, shard: &Shard, to: usize) {
+        self.projection.add_move(shard, &self.members.ids[to]);
+        let from = shard.owner.as_ref().and_then(|owner| self.members.index(owner));
+        for member in from.into_iter().chain([to]) {
+            self.candidates[member].holding = self.projection.of(&self.members.ids[member]);
+        }
+    }
+}
+
+fn same_zone(one: &Member, other: &Member) -> bool {
+    (&one.region, &one.zone) == (&other.region, &other.zone)
+}

@@ -1,0 +1,96 @@
+//! The leader's side of a hand-over.
+
+use meshkit_statemachine::{
+    Hold, HoldShard,
+    plan::hand_over::is_stuck,
+    presence::{Condition, Known, Table, Terms},
+    record::Cause,
+};
+
+use super::*;
+
+impl Leader {
+    fn report_condition(&mut self, peer: usize, condition: Condition) {
+        self.next[peer].condition = condition;
+        self.beat();
+    }
+
+    fn is_stuck(&self, peer: u8) -> bool {
+        is_stuck(self.mesh(), &peer_id(peer), |other| {
+            Some(self.heard.get(other)?.report.condition)
+        })
+    }
+}
+
+#[test]
+fn hand_over_spreads_shards_evenly_at_levels_2_and_3() {
+    for (level, loads) in [(2, &[][..]), (3, &[]), (3, &[640; 5])] {
+        let mut leader = Leader::of(World::at_level(level), 5, |_, _| {});
+        leader.create("orders", &[64; 5], |_| {});
+        leader.report(loads);
+        assert!(leader.round().is_idle());
+        leader.report_condition(2, Condition::HandingOver);
+        assert_eq!(leader.round().begin[0].3, Cause::Drained);
+        assert_eq!(leader.settle(), [80, 80, 0, 80, 80]);
+    }
+}
+
+#[test]
+fn hand_over_is_stuck_if_no_peer_is_ready_or_the_remaining_shards_are_paused() {
+    let mut leader = Leader::owning(&[3, 3]);
+    leader.run(HoldShard {
+        id: shard_id(0),
+        hold: Hold::Pause,
+    });
+    leader.report_condition(0, Condition::HandingOver);
+    for condition in [Condition::Busy, Condition::HandingOver, Condition::Leaving] {
+        leader.report_condition(1, condition);
+        assert!(leader.is_stuck(0) && leader.round().is_idle(), "{condition:?}");
+    }
+    leader.report_condition(1, Condition::Ready);
+    assert!(!leader.is_stuck(0));
+    assert_eq!(leader.settle(), [1, 5]);
+    assert!(leader.is_stuck(0));
+}
+
+#[test]
+fn move_to_a_stopping_peer_is_cancelled() {
+    for condition in [Condition::HandingOver, Condition::Leaving] {
+        let mut leader = Leader::owning(&[2, 0]);
+        leader.run(move_to(0, &peer_id(1)));
+        assert!(leader.round().is_idle());
+        leader.report_condition(1, condition);
+        assert_eq!(leader.round().end[0].end, StepEnd::Cancelled);
+    }
+}
+
+#[test]
+fn peer_keeps_its_lease_while_handing_over_and_only_a_later_heartbeat_is_a_return() {
+    let (terms, peer) = (Terms::default(), peer_id(0));
+    let mut table = Table::new(terms, 0);
+    let known = Known {
+        health: Health::Alive,
+        since_ms: 0,
+        going: false,
+    };
+    let mut beat = |at_ms, condition| {
+        assert_eq!(
+            table.beat(
+                &peer,
+                known,
+                at_ms,
+                Report {
+                    condition,
+                    ..Report::default()
+                }
+            ),
+            terms.lease_ms
+        );
+        let heard = table.heard(&peer).unwrap();
+        (heard.report.condition, heard.returned.then_some(heard.ready_since_ms))
+    };
+    assert_eq!(beat(200, Condition::HandingOver), (Condition::HandingOver, None));
+    assert_eq!(beat(100, Condition::Ready), (Condition::HandingOver, None));
+    assert_eq!(beat(300, Condition::Ready), (Condition::Ready, Some(300)));
+    assert_eq!(beat(400, Condition::Busy), (Condition::Busy, Some(300)));
+}
