@@ -3,6 +3,7 @@
 use std::{path::PathBuf, time::Duration};
 
 use clap::Parser;
+use node::LoadPattern;
 
 /// Plays data-plane peers against a mesh that runs, and checks that no two ever serve one shard.
 ///
@@ -37,6 +38,9 @@ pub struct Options {
     /// The most of them that move at once; the mesh's own figure where absent.
     #[arg(long)]
     pub moves_max: Option<u32>,
+    /// Make the peers report load in this pattern. Without it, a peer's load is its number of shards.
+    #[arg(long, value_name = "PATTERN")]
+    pub load: Option<LoadPattern>,
     /// How many peers share a connection to each node.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=200))]
     pub per_connection: u32,

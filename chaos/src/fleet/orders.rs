@@ -3,19 +3,23 @@
 //! | order | what it does |
 //! |---|---|
 //! | `crash PEER` | ends its process at once |
-//! | `stop PEER` | ends its process in good order |
+//! | `stop PEER` | hands its shards over, and then ends its process |
 //! | `start PEER` | starts it again |
 //! | `cut PEER`, `mend PEER` | pulls its cable, and puts it back |
 //! | `delay PEER MS` | takes so long to prepare and to stop a shard |
 //! | `mute PEER`, `unmute PEER` | never says that it is done |
 //! | `refuse PEER`, `accept PEER` | cannot prepare anything |
 //! | `roll AT_ONCE DOWN_MS` | crashes and starts all, so many at once, each down for so long; waits until all is served |
+//! | `load PATTERN` | plays a pattern of `--load`, starting from the current owners; waits until the leader has the new figures |
 //! | `served SECONDS` | waits until every shard is served |
 //! | `who` | who serves what |
 //! | `report` | what was seen so far |
 //! | `end` | the same, and ends |
 
 use std::{str::FromStr, time::Duration};
+
+use clap::ValueEnum as _;
+use node::LoadPattern;
 
 /// One of them.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,6 +33,8 @@ pub enum Order {
         /// For how long each is down.
         down: Duration,
     },
+    /// Play another load.
+    Load(LoadPattern),
     /// Wait until every shard is served.
     Served(Duration),
     /// Who serves what.
@@ -71,6 +77,7 @@ impl FromStr for Order {
                 return Ok(Self::Roll { at_once, down });
             }
             ["served", seconds] => return Ok(Self::Served(Duration::from_secs(number(seconds)?))),
+            ["load", name] => return pattern(name).map(Self::Load),
             ["who"] => return Ok(Self::Who),
             ["report"] => return Ok(Self::Report),
             ["end"] => return Ok(Self::End),
@@ -90,6 +97,13 @@ impl FromStr for Order {
     }
 }
 
+fn pattern(name: &str) -> Result<LoadPattern, String> {
+    LoadPattern::from_str(name, false).map_err(|_| {
+        let names: Vec<_> = LoadPattern::value_variants().iter().map(ToString::to_string).collect();
+        format!("cannot play load `{name}`: use one of {}", names.join(", "))
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -101,7 +115,17 @@ mod tests {
         let down = Duration::from_millis(200);
         assert_eq!("roll 5 200".parse(), Ok(Order::Roll { at_once: 5, down }));
         assert_eq!("delay p 70".parse(), Ok(Order::Peer("p".into(), ToPeer::Delay(70))));
-        for wrong in ["", "crash", "crash a b", "delay p soon", "roll 5", "explode p"] {
+        assert_eq!("load hot-peer".parse(), Ok(Order::Load(LoadPattern::HotPeer)));
+        for wrong in [
+            "",
+            "crash",
+            "crash a b",
+            "delay p soon",
+            "roll 5",
+            "explode p",
+            "load",
+            "load heavy",
+        ] {
             assert!(wrong.parse::<Order>().is_err(), "{wrong}");
         }
     }

@@ -10,7 +10,7 @@ use std::{
 
 use api_client::{
     Client, Error, Peer, Result,
-    peer::{ClientWire, Duty, Report, Serving, ShardKey, Why, Wire},
+    peer::{ClientWire, Duty, Serving, ShardKey, Why, Wire},
     shards::{Heard, Known, Token},
 };
 use futures::{FutureExt as _, future::BoxFuture};
@@ -21,7 +21,10 @@ use tokio::{
     task::JoinHandle,
 };
 
-use super::watchman::{Serves, Watchman};
+use super::{
+    load::{Recorder, Traffic},
+    watchman::{Serves, Watchman},
+};
 
 /// How long the planted peer goes on after it said that it stopped.
 const LIES_FOR: Duration = Duration::from_secs(3);
@@ -73,6 +76,7 @@ pub struct Simulated {
     id: Arc<str>,
     client: Client,
     watchman: Arc<Watchman>,
+    traffic: Arc<Traffic>,
     /// How it behaves.
     pub manners: Arc<Manners>,
     running: Option<Running>,
@@ -85,11 +89,12 @@ struct Running {
 
 impl Simulated {
     /// One that does not run yet. The client has its credential.
-    pub fn new(id: &str, client: Client, watchman: Arc<Watchman>) -> Self {
+    pub fn new(id: &str, client: Client, watchman: Arc<Watchman>, traffic: Arc<Traffic>) -> Self {
         Self {
             id: Arc::from(id),
             client,
             watchman,
+            traffic,
             manners: Arc::default(),
             running: None,
         }
@@ -115,6 +120,7 @@ impl Simulated {
             manners: Arc::clone(&self.manners),
             watchman: Arc::clone(&self.watchman),
             serving: Mutex::default(),
+            load: Recorder::new(Arc::clone(&self.traffic)),
         });
         let wire = Arc::new(Cable {
             wire: Arc::new(ClientWire::new(self.client.clone())),
@@ -124,11 +130,7 @@ impl Simulated {
         let peer = Peer::over(wire, &self.id, Arc::clone(&duty) as _);
         let serving = peer.serving();
         *duty.serving.lock() = serving.clone();
-        let peer = peer.reports(move || Report {
-            capacity: 1_000,
-            load: serving.tokens().len() as u64,
-            ..Report::default()
-        });
+        let peer = peer.reports(move || duty.load.report(&serving));
         let task = tokio::spawn(peer.run(async move {
             // Dropped: it is killed, and that ends it in any case.
             let _ = stopped.await;
@@ -146,7 +148,7 @@ impl Simulated {
         }
     }
 
-    /// Its process is told to stop, and ends what it does first.
+    /// Stops the peer gracefully: it hands its shards over first.
     pub async fn stop(&mut self) {
         if let Some(Running { task, stop }) = self.running.take() {
             let _ = stop.send(());
@@ -162,6 +164,7 @@ struct Noted {
     manners: Arc<Manners>,
     watchman: Arc<Watchman>,
     serving: Mutex<Serving>,
+    load: Recorder,
 }
 
 /// A peer that lies, and would serve whatever its lease says.
@@ -195,10 +198,12 @@ impl Duty for Noted {
             true => Arc::new(Lies(token)),
             false => Arc::new(self.serving.lock().clone()),
         };
+        self.load.start(shard, &self.id);
         self.watchman.started(&self.id, shard, token, serves);
     }
 
     fn stop(&self, shard: &ShardKey, _: Token, _: Why) -> BoxFuture<'static, ()> {
+        self.load.stop(shard);
         let delay_ms = self.manners.delay_ms.load(Ordering::Relaxed);
         if self.manners.lies.load(Ordering::Relaxed) {
             let (watchman, id, shard) = (Arc::clone(&self.watchman), Arc::clone(&self.id), shard.clone());

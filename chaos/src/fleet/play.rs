@@ -28,6 +28,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 const BEGIN_WITHIN: Duration = Duration::from_secs(1);
 /// How long a rolling restart waits until all is served again after each round.
 const ROUND_WITHIN: Duration = Duration::from_secs(60);
+/// The time in which a new load has to reach the leader.
+const REPORTED_WITHIN: Duration = Duration::from_secs(60);
 /// Orders that wait.
 const ORDERS_MAX: usize = 64;
 
@@ -93,6 +95,9 @@ impl Playing {
         setup::namespace(&self.fleet.admin, &self.options, deadline).await?;
         self.served(deadline).await?;
         self.watchman.all_are_to_be_served();
+        if self.options.load.is_some() {
+            setup::load_reported(&self.fleet, deadline).await?;
+        }
         if let Some(file) = &self.options.ready_file {
             write(file, &self.report())?;
         }
@@ -131,6 +136,11 @@ impl Playing {
             Ok(Order::Roll { at_once, down }) => {
                 let rolled = self.roll(at_once, down).await.map_err(|error| error.to_string());
                 answer(rolled.map(|()| Some(self.report())));
+            }
+            Ok(Order::Load(pattern)) => {
+                self.fleet.traffic.set(pattern, self.watchman.serving());
+                let reported = setup::load_reported(&self.fleet, Instant::now() + REPORTED_WITHIN).await;
+                answer::<()>(reported.map(|()| None).map_err(|error| error.to_string()));
             }
             Ok(Order::Served(within)) => {
                 let served = self

@@ -10,12 +10,13 @@ use api_client::{
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use node::certs::token::{self, Claims};
 use proto::v1::{
-    CreateNamespaceRequest, GetNamespaceRequest, ListPeersRequest, Namespace, RegisterPeerRequest, namespace, peer,
+    CreateNamespaceRequest, GetNamespaceRequest, ListPeersRequest, ListPresenceRequest, Namespace, RegisterPeerRequest,
+    namespace, peer,
 };
 use secrecy::SecretString;
 use tokio::time::Instant;
 
-use super::{options::Options, peer::Simulated, watchman::Watchman};
+use super::{load::Traffic, options::Options, peer::Simulated, watchman::Watchman};
 
 /// Peers that are registered at once.
 const AT_ONCE: usize = 16;
@@ -25,6 +26,8 @@ const TOKEN_TTL: Duration = Duration::from_secs(30 * 86_400);
 const ASK_EVERY: Duration = Duration::from_millis(200);
 /// A page of a list.
 const PAGE: u32 = 1_000;
+/// A reported load counts as current if it is this close to the played one.
+const LOAD_TOLERANCE_PERCENT: u64 = 1;
 
 /// What goes wrong while a fleet is made.
 pub type Failure = Box<dyn std::error::Error + Send + Sync>;
@@ -37,6 +40,8 @@ pub struct Fleet {
     pub peers: Vec<Simulated>,
     /// Who looks on.
     pub watchman: Arc<Watchman>,
+    /// The load of the shards.
+    pub traffic: Arc<Traffic>,
 }
 
 /// The id of the peer with this number, from 1.
@@ -69,6 +74,8 @@ pub async fn fleet(options: &Options) -> Result<Fleet, Failure> {
         shard,
     });
     let watchman = Arc::new(Watchman::new(shards, options.unserved_max));
+    let ids = (1..=options.peers).map(|number| peer_id(options, number).into());
+    let traffic = Arc::new(Traffic::new(options.load, ids.collect(), options.shards));
     let registered = (1..=options.peers).map(|number| register(&admin, options, number));
     stream::iter(registered)
         .buffer_unordered(AT_ONCE)
@@ -83,12 +90,22 @@ pub async fn fleet(options: &Options) -> Result<Fleet, Failure> {
         let id = peer_id(options, number);
         let claims = Claims::of_peer(&options.mesh, &id, TOKEN_TTL);
         let token = SecretString::from(token::sign(&options.jwt_key, &claims)?);
-        let peer = Simulated::new(&id, shared.with_token(&token)?, Arc::clone(&watchman));
+        let peer = Simulated::new(
+            &id,
+            shared.with_token(&token)?,
+            Arc::clone(&watchman),
+            Arc::clone(&traffic),
+        );
         let lies = options.plant.as_deref() == Some(&id);
         peer.manners.lies.store(lies, std::sync::atomic::Ordering::Relaxed);
         peers.push(peer);
     }
-    Ok(Fleet { admin, peers, watchman })
+    Ok(Fleet {
+        admin,
+        peers,
+        watchman,
+        traffic,
+    })
 }
 
 async fn register(admin: &Client, options: &Options, number: u32) -> Result<(), Failure> {
@@ -137,6 +154,44 @@ async fn alive(admin: &Client, prefix: &str) -> Result<u32, Failure> {
         alive += u32::try_from(count).unwrap_or(u32::MAX);
         if page.next_cursor.is_empty() {
             return Ok(alive);
+        }
+        request.cursor = page.next_cursor;
+    }
+}
+
+/// Waits until the leader has the current load of every peer that serves a shard.
+///
+/// # Errors
+/// The presence list cannot be read, or the deadline passes.
+pub async fn load_reported(fleet: &Fleet, deadline: Instant) -> Result<(), Failure> {
+    loop {
+        let outdated = outdated_reports(fleet).await?;
+        if outdated == 0 {
+            return Ok(());
+        }
+        if Instant::now() >= deadline {
+            return Err(format!("the leader lacks the current load of {outdated} peers").into());
+        }
+        tokio::time::sleep(ASK_EVERY).await;
+    }
+}
+
+async fn outdated_reports(fleet: &Fleet) -> Result<usize, Failure> {
+    let mut played = fleet.traffic.by_peer(fleet.watchman.serving());
+    let mut request = ListPresenceRequest {
+        limit: PAGE,
+        ..ListPresenceRequest::default()
+    };
+    loop {
+        let page = fleet.admin.list_presence(request.clone()).await?.message;
+        for report in &page.items {
+            let is_current = |load: &u64| report.load.abs_diff(*load) <= 1 + load * LOAD_TOLERANCE_PERCENT / 100;
+            if played.get(report.peer.as_str()).is_some_and(is_current) {
+                played.remove(report.peer.as_str());
+            }
+        }
+        if page.next_cursor.is_empty() {
+            return Ok(played.len());
         }
         request.cursor = page.next_cursor;
     }

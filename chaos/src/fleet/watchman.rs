@@ -1,10 +1,6 @@
 //! Who serves what, at every moment, by one clock; and what must not be.
 
-use std::{
-    collections::BTreeMap,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use api_client::{
     peer::{Serving, ShardKey},
@@ -12,6 +8,7 @@ use api_client::{
 };
 use parking_lot::Mutex;
 use serde::Serialize;
+use tokio::time::Instant;
 
 /// Violations that are told; more are counted.
 const TOLD_MAX: usize = 50;

@@ -9,6 +9,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 use tokio::time::Instant;
 
+use crate::LoadPattern;
 use crate::exit::{Exit, Failure};
 use crate::printing::eprintln;
 
@@ -24,13 +25,15 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// How long it may take to stop before it is killed.
 const STOP_WITHIN: Duration = Duration::from_secs(5);
 
-/// What is to be played.
+/// The fleet to play.
 #[derive(Clone, Copy, Debug)]
-pub struct Size {
+pub struct Spec {
     /// How many peers.
     pub peers: u32,
     /// How many shards the namespace [`NAMESPACE`] has.
     pub shards: u32,
+    /// The load that the peers report.
+    pub load: Option<LoadPattern>,
 }
 
 /// The namespace that the peers serve.
@@ -64,7 +67,7 @@ pub fn program() -> Result<PathBuf, Failure> {
 
 impl Fleet {
     /// Starts it. As for the nodes, this has to be called on the process's main thread.
-    pub fn start(layout: &Layout, program: &Path, mesh: &str, context: &Path, size: Size) -> Result<Self, Failure> {
+    pub fn start(layout: &Layout, program: &Path, mesh: &str, context: &Path, spec: Spec) -> Result<Self, Failure> {
         let (log, ready) = (layout.file("fleet.log"), layout.file("fleet.json"));
         let failed = |what: &Path| {
             let what = what.display().to_string();
@@ -72,8 +75,9 @@ impl Fleet {
         };
         let child = Command::new(program)
             .args(["--namespace", NAMESPACE, "--mesh", mesh, "--log", "warn"])
-            .args(["--zones", &ZONES.to_string(), "--peers", &size.peers.to_string()])
-            .args(["--shards", &size.shards.to_string()])
+            .args(["--zones", &ZONES.to_string(), "--peers", &spec.peers.to_string()])
+            .args(["--shards", &spec.shards.to_string()])
+            .args(spec.load.map(|pattern| format!("--load={pattern}")))
             .arg("--context")
             .arg(context)
             .arg("--jwt-key")

@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use clap::Args;
 
+use crate::LoadPattern;
 use crate::config::check::is_id;
 use crate::exit::{Exit, Failure};
 use crate::printing::eprintln;
@@ -53,6 +54,9 @@ pub struct Options {
     /// How many shards they serve, of the namespace `demo`.
     #[arg(long, requires = "peers", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=65_536))]
     pub shards: u32,
+    /// Make the peers report load in this pattern. Without it, a peer's load is its number of shards.
+    #[arg(long, requires = "peers", value_name = "PATTERN")]
+    pub load: Option<LoadPattern>,
     /// Delete what an earlier development mesh left in the directory.
     #[arg(long)]
     pub fresh: bool,
@@ -62,9 +66,9 @@ pub struct Options {
 }
 
 impl Options {
-    fn fleet(&self) -> Option<fleet::Size> {
-        let shards = self.shards;
-        self.peers.map(|peers| fleet::Size { peers, shards })
+    fn fleet(&self) -> Option<fleet::Spec> {
+        let Self { shards, load, .. } = *self;
+        self.peers.map(|peers| fleet::Spec { peers, shards, load })
     }
 }
 
@@ -82,8 +86,8 @@ fn mesh_id(text: &str) -> Result<String, String> {
 /// When the directory cannot be used, a port is taken, or the nodes do not become ready in time.
 pub async fn run(options: &Options) -> Result<(), Failure> {
     let mut stop = crate::signals::Stop::listen()?;
-    let size = options.fleet();
-    let program = size.map(|_| fleet::program()).transpose()?;
+    let spec = options.fleet();
+    let program = spec.map(|_| fleet::program()).transpose()?;
     let layout = Layout::prepare(&options.data_dir, options.fresh)?;
     let ports = ports::assign(options.nodes, options.base_port)?;
     let credentials = credentials::issue(&layout, &options.mesh, CLUSTER, options.nodes)?;
@@ -100,9 +104,9 @@ pub async fn run(options: &Options) -> Result<(), Failure> {
     let mut fleet = None;
     let begin = async {
         ready::all(&nodes, &credentials.ca_file, READY_WITHIN).await?;
-        if let Some((size, program)) = size.zip(program) {
-            eprintln!("Starting {} simulated peers", size.peers);
-            let started = Fleet::start(&layout, &program, &options.mesh, &context, size);
+        if let Some((spec, program)) = spec.zip(program) {
+            eprintln!("Starting {} simulated peers", spec.peers);
+            let started = Fleet::start(&layout, &program, &options.mesh, &context, spec);
             let fleet = fleet.insert(started.map_err(|failure| failure.message)?);
             fleet.ready(deadline).await?;
         }
@@ -131,7 +135,7 @@ pub async fn run(options: &Options) -> Result<(), Failure> {
         cluster: CLUSTER,
         context: &context,
         credentials: &credentials,
-        fleet: size,
+        fleet: spec,
     };
     told.write(&layout, &nodes, &children)?;
     told.print(&nodes, &children);

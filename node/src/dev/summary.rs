@@ -161,7 +161,7 @@ pub struct Summary<'s> {
     /// Certificates and tokens.
     pub credentials: &'s Credentials,
     /// The simulated peers, where there are any.
-    pub fleet: Option<fleet::Size>,
+    pub fleet: Option<fleet::Spec>,
 }
 
 impl Summary<'_> {
@@ -208,15 +208,21 @@ impl Summary<'_> {
                 node.raft()
             );
         }
-        if let Some(fleet::Size { peers, shards }) = self.fleet {
+        if let Some(fleet::Spec { peers, shards, load }) = self.fleet {
             let namespace = fleet::NAMESPACE;
-            println!("  {peers} simulated peers serve the {shards} shards of namespace {namespace}");
+            let load = load.map_or_else(String::new, |pattern| format!(", under {pattern} load"));
+            println!("  {peers} simulated peers serve the {shards} shards of namespace {namespace}{load}");
         }
         let last = nodes.last().map_or(0, |node| children.pid(node.ports.node));
         println!("\nIn another terminal:\n");
         println!("  export MESH_CONTEXT={}", self.context.display());
         println!("  mesh status");
         match self.fleet {
+            Some(fleet::Spec { load: Some(_), .. }) => {
+                println!("  mesh presence list");
+                println!("  mesh shards rebalance explain");
+                println!("  mesh shards rebalance plan --reason 'a first plan' --yes --wait");
+            }
             Some(_) => {
                 println!("  mesh shards list --namespace {}", fleet::NAMESPACE);
                 println!("  mesh shards locate {} customer-17", fleet::NAMESPACE);

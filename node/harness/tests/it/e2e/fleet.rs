@@ -2,6 +2,7 @@
 //! who would serve what. No two ever serve one shard, whatever dies.
 
 use std::{
+    collections::BTreeSet,
     io::{BufRead as _, BufReader, Write as _},
     process::{ChildStdin, Stdio},
     sync::mpsc,
@@ -32,6 +33,8 @@ const LEASES_OVER: Duration = Duration::from_secs(11);
 const UNSERVED_MAX: Duration = Duration::from_secs(36);
 /// The drain of 100 shards with the default limits.
 const DRAIN_MAX: Duration = Duration::from_secs(30);
+/// The time in which a returned peer gets its share without a ramp, on a busy machine.
+const FILLED_WITHIN: Duration = Duration::from_secs(60);
 
 /// Peers that are played.
 struct Fleet {
@@ -174,6 +177,22 @@ fn owned_by(mesh: &Mesh, peer: &str) -> usize {
     shards.iter().filter(|shard| shard.owner == peer).count()
 }
 
+fn skip_ramp(mesh: &Mesh) {
+    mesh.mesh(["config", "set", "rebalance.ramp=0s", "--yes"]).ok().unwrap();
+}
+
+/// Returns the peers' latest reports, in order of id.
+fn reports(client: &Client) -> Vec<v1::Presence> {
+    wait(client.list_presence(v1::ListPresenceRequest::default()))
+        .unwrap()
+        .message
+        .items
+}
+
+fn is_near(load: u64, expected: u64) -> bool {
+    load.abs_diff(expected) * 50 <= expected
+}
+
 fn drain(mesh: &Mesh, peer: &str) -> Duration {
     drain_within(mesh, peer, "90s")
 }
@@ -293,7 +312,8 @@ fn the_shards_of_dead_and_silent_peers_are_served_by_others_and_nobody_serves_tw
     fleet.served(DEATH_WITHIN);
     assert_eq!((fleet.serves("peer-0001"), fleet.serves("peer-0002")), (0, 0));
     assert_eq!((owned_by(&mesh, "peer-0001"), owned_by(&mesh, "peer-0002")), (0, 0));
-    // They come back, with a view of long ago and with none, and take nothing that is another's.
+    // One returns with an outdated view and one with none. Both are filled, and serve only the shards that they are given.
+    skip_ramp(&mesh);
     fleet.order("mend peer-0002", SOON);
     fleet.order("start peer-0001", SOON);
     wait_until(SOON, "both are alive", || {
@@ -308,11 +328,65 @@ fn the_shards_of_dead_and_silent_peers_are_served_by_others_and_nobody_serves_tw
         })
     })
     .unwrap();
+    wait_until(FILLED_WITHIN, "both are filled", || {
+        fleet.serves("peer-0001") >= 9 && fleet.serves("peer-0002") >= 9
+    })
+    .unwrap();
     fleet.served(20);
     let report = fleet.ends_well();
     let unserved = Duration::from_millis(report["unserved_longest_ms"].as_u64().unwrap());
     println!("the longest that a shard was served by nobody: {unserved:?}");
     assert!(unserved < UNSERVED_MAX, "{report:#}");
+}
+
+#[test]
+fn load_follows_shards_through_a_hand_over_and_the_returned_peer_is_filled() {
+    let mesh = Mesh::start(Options::default()).unwrap();
+    let mut fleet = Fleet::start(&mesh, 4, 40, &["--load", "hot-peer"]);
+    let observer = client(&mesh, "observe");
+    let shards_at = |rate: u64| {
+        let hottest = reports(&observer).into_iter().flat_map(|report| report.hottest);
+        hottest
+            .filter(|hot| is_near(hot.load, rate))
+            .map(|hot| hot.shard)
+            .collect::<BTreeSet<_>>()
+    };
+    let shards = wait(listed(&observer)).1.into_iter();
+    let heavy: BTreeSet<_> = shards
+        .filter(|shard| shard.owner == "peer-0001")
+        .map(|shard| shard.shard)
+        .collect();
+    assert!(!heavy.is_empty());
+    assert_eq!(shards_at(2_500), heavy);
+
+    fleet.order("stop peer-0001", FILLED_WITHIN);
+    assert_eq!(owned_by(&mesh, "peer-0001"), 0, "a stopping peer hands its shards over");
+    wait_until(SOON, "the new owners report the heavy shards", || {
+        shards_at(2_500) == heavy
+    })
+    .unwrap();
+
+    skip_ramp(&mesh);
+    fleet.order("start peer-0001", SOON);
+    let share = (40 * 1_000 + heavy.len() as u64 * 1_500) / 4;
+    wait_until(FILLED_WITHIN, "the returned peer carries its share", || {
+        reports(&observer)[0].load.abs_diff(share) * 10 <= share
+    })
+    .unwrap();
+
+    fleet.order("load zipf", FILLED_WITHIN);
+    // The total is 40,000, and 1 + 1/2 + … + 1/40 = 4.2785.
+    wait_until(SOON, "shard 0 has twice the load of shard 1", || {
+        shards_at(9_349) == [0].into() && shards_at(4_674) == [1].into()
+    })
+    .unwrap();
+    fleet.send("load heavy");
+    let refusal = fleet.answer("load heavy", SOON);
+    assert_eq!(
+        refusal["error"],
+        "cannot play load `heavy`: use one of steady, shifting, zipf, hot-peer"
+    );
+    fleet.ends_well();
 }
 
 /// S3: neither a peer that does not hear of it nor a token of before outlives a namespace of the same name.
@@ -597,6 +671,8 @@ fn dev_plays_peers_and_is_ready_when_every_shard_is_served() {
             "6",
             "--shards",
             "60",
+            "--load",
+            "hot-peer",
             "--data-dir",
         ])
         .arg(&data)
@@ -617,7 +693,7 @@ fn dev_plays_peers_and_is_ready_when_every_shard_is_served() {
     };
     let peers = mesh(&["peers", "list", "-o", "json"]);
     let peers = peers["items"].as_array().unwrap();
-    let zones: std::collections::BTreeSet<_> = peers.iter().map(|peer| peer["zone"].as_str().unwrap()).collect();
+    let zones: BTreeSet<_> = peers.iter().map(|peer| peer["zone"].as_str().unwrap()).collect();
     assert_eq!((peers.len(), zones.len()), (6, 3));
     assert!(peers.iter().all(|peer| peer["health"] == "ALIVE"), "{peers:?}");
     let api = file.clusters[0].nodes[0].api.parse().unwrap();
@@ -625,7 +701,14 @@ fn dev_plays_peers_and_is_ready_when_every_shard_is_served() {
         vec![api],
         std::sync::Arc::new(api_client::TlsConnect::new(Some(&std::fs::read(&file.ca).unwrap()), None).unwrap()),
     );
-    let shards = wait(listed(&builder.token(file.tokens.read.clone().into()).build().unwrap())).1;
+    let reader = builder.token(file.tokens.read.clone().into()).build().unwrap();
+    let reported = reports(&reader);
+    assert_eq!(reported.len(), 6);
+    for report in reported {
+        let rate = if report.peer == "peer-0001" { 2_500 } else { 1_000 };
+        assert!(is_near(report.load, u64::from(report.shards) * rate), "{report:?}");
+    }
+    let shards = wait(listed(&reader)).1;
     assert_eq!(shards.len(), 60);
     assert!(shards.iter().all(|shard| !shard.owner.is_empty()));
     dev.signal(Signal::TERM).unwrap();
