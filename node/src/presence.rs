@@ -2,8 +2,8 @@
 
 use api_server::ports::{self, Beat};
 use controllers::Hearing;
-use statemachine::PeerId;
 use statemachine::presence::{Heard, Known, MassSilence, Report};
+use statemachine::{MeshState, PeerId};
 
 /// What this node hears of peers, for the API.
 pub struct Presence(pub Hearing);
@@ -19,6 +19,10 @@ impl ports::Presence for Presence {
 
     fn heard(&self, peers: &[PeerId]) -> Vec<Option<Heard>> {
         self.0.of(peers)
+    }
+
+    fn hand_over_is_stuck(&self, mesh: &MeshState, peer: &PeerId) -> bool {
+        self.0.hand_over_is_stuck(mesh, peer)
     }
 
     fn mass_silence(&self) -> Option<MassSilence> {

@@ -102,7 +102,7 @@ impl ShardService for Api {
             }
             let mesh = &view.state().mesh;
             let shard = mesh.shard(&id).ok_or_else(|| missing(mesh, &id))?;
-            Ok(self.current_shard(mesh, shard))
+            Ok(self.shard(mesh, mesh.position().revision, shard, mesh.epoch()))
         })
         .await
     }
@@ -120,7 +120,7 @@ impl ShardService for Api {
             let index = strategy::shard_of(key.as_bytes(), shards);
             let id = ShardId { namespace, index };
             let shard = mesh.shard(&id).ok_or_else(|| missing(mesh, &id))?;
-            Ok(self.current_shard(mesh, shard))
+            Ok(self.shard(mesh, mesh.position().revision, shard, mesh.epoch()))
         })
         .await
     }
@@ -269,36 +269,29 @@ impl Api {
         })
     }
 
-    /// An answer that is one shard, under the token that it has in this epoch.
-    fn shard(&self, revision: Revision, shard: &Shard, epoch: Epoch) -> Response<v1::Shard> {
-        let mut response = self.record(revision, shard.meta.etag(), convert::shard_in(shard, epoch));
-        if shard.mesh_epoch != epoch {
-            // The ETag is that of the record, which a new epoch of the mesh does not change; what is shown does.
-            response.extensions_mut().insert(SkipNotModified);
-        }
-        response
-    }
-
-    /// Returns a shard with its owner's endpoints.
-    fn current_shard(&self, mesh: &MeshState, shard: &Shard) -> Response<v1::Shard> {
-        let mut response = self.shard(mesh.position().revision, shard, mesh.epoch());
-        response.get_mut().owner_endpoints = convert::owner_endpoints(mesh, shard);
+    /// Returns one shard with its token in `epoch`, and with its owner's endpoints in `current`.
+    fn shard(&self, current: &MeshState, revision: Revision, shard: &Shard, epoch: Epoch) -> Response<v1::Shard> {
+        let mut shown = convert::shard_in(shard, epoch);
+        shown.owner_endpoints = convert::owner_endpoints(current, &shown.owner);
+        let mut response = self.record(revision, shard.meta.etag(), shown);
         let changed_since = |owner| {
-            let owner = mesh.peer(owner);
+            let owner = current.peer(owner);
             owner.is_none_or(|owner| owner.meta.changed.revision > shard.meta.changed.revision)
         };
-        if shard.owner.as_ref().is_some_and(changed_since) {
-            // The ETag does not cover the endpoints, and the client's copy of them may be out of date.
+        if shard.mesh_epoch != epoch || shard.owner.as_ref().is_some_and(changed_since) {
+            // The ETag covers neither the mesh's epoch nor the endpoints, so the client's copy may be out of date.
             response.extensions_mut().insert(SkipNotModified);
         }
         response
     }
 
-    /// An answer to a mutation that did not have to change the shard shows it under the token that it has now.
+    /// Adds the current mesh epoch and the owner's endpoints to the response to a mutation.
     fn renewed(&self, mut response: Response<v1::Shard>) -> Response<v1::Shard> {
-        let epoch = self.core.handle.view().state().mesh.epoch();
-        if let Some(token) = &mut response.get_mut().token {
-            token.mesh_epoch = token.mesh_epoch.max(epoch.0);
+        let view = self.core.handle.view();
+        let (mesh, shard) = (&view.state().mesh, response.get_mut());
+        shard.owner_endpoints = convert::owner_endpoints(mesh, &shard.owner);
+        if let Some(token) = &mut shard.token {
+            token.mesh_epoch = token.mesh_epoch.max(mesh.epoch().0);
         }
         response
     }
@@ -319,7 +312,7 @@ impl Api {
             _ => return Err(Error::internal("history has no record of the mesh")),
         };
         match &found.0 {
-            Some(Record::Shard(shard)) => Ok(self.shard(at, shard, epoch)),
+            Some(Record::Shard(shard)) => Ok(self.shard(&view.state().mesh, at, shard, epoch)),
             _ => Err(gone(&view, &id, at)),
         }
     }

@@ -8,12 +8,18 @@ use statemachine::{Change, MeshState, Record};
 
 use crate::wire::convert;
 
-/// Sets `owner_endpoints` in `shown.after`, if the change is about a shard.
-pub(super) fn attach(shown: &mut watch_message::Change, change: &Change, current: &MeshState) {
-    if let Some(Record::Shard(shard)) = &change.after
-        && let Some(record::Record::Shard(after)) = shown.after.as_mut().and_then(|after| after.record.as_mut())
-    {
-        after.owner_endpoints = convert::owner_endpoints(current, shard);
+/// The most bytes of endpoints in a change's `before`. With more, a unit of 500 shards could exceed gRPC's 4 MiB.
+const BEFORE_BYTES_MAX: usize = 2048;
+
+/// Sets `owner_endpoints` on both sides of a change to a shard.
+pub(super) fn attach(change: &mut watch_message::Change, current: &MeshState) {
+    for (side, bytes_max) in [(&mut change.before, BEFORE_BYTES_MAX), (&mut change.after, usize::MAX)] {
+        if let Some(record::Record::Shard(shard)) = side.as_mut().and_then(|side| side.record.as_mut()) {
+            let endpoints = convert::owner_endpoints(current, &shard.owner);
+            if endpoints.iter().map(String::len).sum::<usize>() <= bytes_max {
+                shard.owner_endpoints = endpoints;
+            }
+        }
     }
 }
 
@@ -29,9 +35,8 @@ pub(super) fn notice(change: &Change, current: &MeshState) -> Option<watch_messa
     {
         return None;
     }
-    let shard = current.owned_after(&peer.id, None).next()?;
-    Some(watch_message::EndpointChange {
+    (current.shards_owned(&peer.id) > 0).then(|| watch_message::EndpointChange {
         peer: peer.id.to_string(),
-        endpoints: convert::owner_endpoints(current, shard),
+        endpoints: convert::owner_endpoints(current, peer.id.as_str()),
     })
 }

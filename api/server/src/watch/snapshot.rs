@@ -75,11 +75,12 @@ impl Piece {
             && let Some(mut shown) = api_records::record(record)
         {
             if let Some(v1::audit_record::record::Record::Shard(shard)) = &mut shown.record
-                && let Record::Shard(stored) = record
                 && let Some(token) = &mut shard.token
             {
                 token.mesh_epoch = self.mesh.epoch().0;
-                shard.owner_endpoints = convert::owner_endpoints(&self.mesh, stored);
+                if subject.shows_endpoints() {
+                    shard.owner_endpoints = convert::owner_endpoints(&self.mesh, &shard.owner);
+                }
             }
             self.bytes += shown.encoded_len();
             self.items.push(shown);

@@ -147,6 +147,11 @@ impl Subject {
         }
     }
 
+    /// Returns true for a watch of shards alone. Other watches show records exactly as the audit trail does.
+    pub(crate) fn shows_endpoints(&self) -> bool {
+        self.kinds() == [Kind::Shard]
+    }
+
     /// Whether a record is one of those watched.
     pub(crate) fn selects(&self, record: &Record) -> bool {
         let Selection::Records { kinds, filters } = &self.selects else {
@@ -301,7 +306,9 @@ impl Subject {
             before,
             after,
         };
-        endpoints::attach(&mut shown, change, current);
+        if self.shows_endpoints() {
+            endpoints::attach(&mut shown, current);
+        }
         Some(shown)
     }
 }

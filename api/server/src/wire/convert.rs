@@ -1,7 +1,7 @@
 //! Converts records to the messages of the contract.
 
 use proto::v1;
-use statemachine::{Epoch, MeshState, Record, record::Shard};
+use statemachine::{Epoch, MeshState, PeerId, Record, record::Shard};
 
 pub(crate) use api_records::{
     approval, audit, change, checked_duration, checkpoint, choice, cluster, cluster_phase, config, duration, guardrail,
@@ -18,9 +18,9 @@ pub(crate) fn shard_in(found: &Shard, epoch: Epoch) -> v1::Shard {
     shown
 }
 
-/// Returns the endpoints of a shard's owner; empty if it has no owner.
-pub(crate) fn owner_endpoints(mesh: &MeshState, shard: &Shard) -> Vec<String> {
-    let owner = shard.owner.as_ref().and_then(|owner| mesh.peer(owner));
+/// Returns the endpoints of a shard's owner; empty if there is no such peer.
+pub(crate) fn owner_endpoints(mesh: &MeshState, owner: &str) -> Vec<String> {
+    let owner = PeerId::new(owner).ok().and_then(|owner| mesh.peer(&owner));
     owner.map(|owner| owner.spec.endpoints.clone()).unwrap_or_default()
 }
 

@@ -59,8 +59,10 @@ async fn endpoint_changes_reach_live_and_resumed_watches_that_ask_for_them() {
     assert_eq!(notice.data["unit"]["endpointChanges"], expected);
     for events in [&mut live, &mut plain] {
         let paused = events.happens().await.data;
-        let after = &paused["unit"]["changes"][0]["after"]["shard"];
-        assert_eq!(after["ownerEndpoints"], json!(["new:1"]), "{paused}");
+        for side in ["before", "after"] {
+            let shard = &paused["unit"]["changes"][0][side]["shard"];
+            assert_eq!(shard["ownerEndpoints"], json!(["new:1"]), "{paused}");
+        }
     }
     drop(live);
     let mut resumed = Events::of(&world, 1, &format!("{following}&token={token}")).await;

@@ -276,11 +276,10 @@ async fn a_page_that_is_asked_for_again_shows_what_has_changed() {
             .concat();
         assert_eq!(items.len(), 12);
         for (at, item) in items.iter().enumerate() {
-            assert_eq!(
-                *item,
-                get(&world, &format!("/meshkit/shards/orders/{at}")).await,
-                "{change}"
-            );
+            let mut shard = get(&world, &format!("/meshkit/shards/orders/{at}")).await;
+            // Lists omit the owner's endpoints.
+            shard["ownerEndpoints"] = json!([]);
+            assert_eq!(*item, shard, "{change}");
         }
         let request = v1::ListShardsRequest {
             namespace: "orders".into(),

@@ -77,6 +77,9 @@ impl Api {
         let mesh = &page.view.state().mesh;
         for entry in &mut found {
             explain(entry, mesh);
+            if let Some(shard) = &mut entry.shard {
+                shard.owner_endpoints = convert::owner_endpoints(mesh, &shard.owner);
+            }
         }
         // What is gone has a history as long as it is kept.
         if found.is_empty() && page.after.is_none() && mesh.shard(&shard).is_none() {
