@@ -37,7 +37,7 @@ pub struct Findings {
 
 impl Findings {
     /// Counts one check, and notes what is wrong where it did not hold.
-    fn check(&mut self, holds: bool, wrong: impl FnOnce() -> String) {
+    pub(crate) fn check(&mut self, holds: bool, wrong: impl FnOnce() -> String) {
         self.checked += 1;
         if holds {
             return;

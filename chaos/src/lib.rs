@@ -11,7 +11,7 @@
 //! ([`network`]), clocks ([`clock`]) and randomness. A simulation needs a thread to itself and sets nothing global, but
 //! run one seed per process: a story then cannot depend on what ran before it.
 //!
-//! Start reading at [`run`], then [`invariants`].
+//! Start reading at [`run`], then [`invariants`]. [`run::rebalance`] is a second scenario, for the rebalancer.
 //!
 //! One part has nothing simulated but the peers: [`fleet`] plays data-plane peers against a mesh that runs (`meshkit-fleet`).
 //!

@@ -7,8 +7,14 @@ use std::{
     time::Instant,
 };
 
-use clap::{Parser, Subcommand, ValueEnum};
-use meshkit_chaos::{clock, plant::Plant, report, run, seeds};
+use clap::{Parser, Subcommand};
+use meshkit_chaos::{
+    clock,
+    plant::Plant,
+    report,
+    run::{self, rebalance},
+    seeds,
+};
 use tracing_subscriber::{EnvFilter, fmt::format::Writer, fmt::time::FormatTime};
 
 /// Deterministic simulation of a cluster under faults.
@@ -53,6 +59,33 @@ enum What {
         #[arg(long)]
         plant: Option<Plant>,
     },
+    /// Runs rebalance plans, and replaces the leader after every persisted step.
+    Rebalance(RebalanceArguments),
+}
+
+#[derive(clap::Args)]
+struct RebalanceArguments {
+    /// The seed; with --count, the first seed.
+    #[arg(long, default_value_t = 0)]
+    seed: u64,
+    /// The number of shards. The first plan moves about a seventh of them.
+    #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(u32).range(32..=1_000))]
+    shards: u32,
+    /// Runs this many seeds, each in its own process.
+    #[arg(long, conflicts_with_all = ["trace", "log"])]
+    count: Option<u64>,
+    /// The number of seeds that run at once.
+    #[arg(long, default_value_t = 2, requires = "count")]
+    jobs: usize,
+    /// Shows every step and failover.
+    #[arg(long)]
+    trace: bool,
+    /// Plants a bug that an invariant has to find.
+    #[arg(long)]
+    plant: Option<rebalance::Plant>,
+    /// Shows the logs of nodes and peers on stderr, such as `meshkit_controllers=debug`.
+    #[arg(long)]
+    log: Option<String>,
 }
 
 fn main() -> ExitCode {
@@ -68,7 +101,8 @@ fn main() -> ExitCode {
             count,
             jobs,
             plant,
-        } => many(from, count, jobs, plant),
+        } => many(from, count, jobs, &format!("run{}", report::plant_flag(plant))),
+        What::Rebalance(arguments) => run_rebalance(&arguments),
     };
     outcome.unwrap_or_else(|error| {
         writeln!(io::stderr(), "meshkit-chaos: {error}").ok();
@@ -78,7 +112,7 @@ fn main() -> ExitCode {
 
 type Outcome = Result<ExitCode, Box<dyn std::error::Error>>;
 
-fn one(options: run::Options, trace: bool, log: Option<&str>) -> Outcome {
+fn start_log(log: Option<&str>) -> Result<(), Box<dyn std::error::Error>> {
     if let Some(filter) = log {
         tracing_subscriber::fmt()
             .with_env_filter(EnvFilter::try_new(filter)?)
@@ -87,23 +121,43 @@ fn one(options: run::Options, trace: bool, log: Option<&str>) -> Outcome {
             .with_writer(io::stderr)
             .init();
     }
+    Ok(())
+}
+
+fn one(options: run::Options, trace: bool, log: Option<&str>) -> Outcome {
+    start_log(log)?;
     let story = run::run(options)?;
     report::write(&mut io::stdout().lock(), &story, trace)?;
-    Ok(ExitCode::from(match (story.held(), story.coverage.gaps.is_empty()) {
+    Ok(exit_code(story.held(), &story.coverage.gaps))
+}
+
+fn run_rebalance(arguments: &RebalanceArguments) -> Outcome {
+    let RebalanceArguments {
+        seed, shards, plant, ..
+    } = *arguments;
+    if let Some(count) = arguments.count {
+        let command = format!("rebalance --shards {shards}{}", report::plant_flag(plant));
+        return many(seed, count, arguments.jobs, &command);
+    }
+    start_log(arguments.log.as_deref())?;
+    let outcome = rebalance::run(rebalance::Options { seed, shards, plant })?;
+    outcome.write(&mut io::stdout().lock(), arguments.trace)?;
+    Ok(exit_code(outcome.held(), &outcome.gaps()))
+}
+
+fn exit_code(held: bool, gaps: &[String]) -> ExitCode {
+    ExitCode::from(match (held, gaps.is_empty()) {
         (false, _) => 1,
         (true, false) => 3,
         (true, true) => 0,
-    }))
+    })
 }
 
-fn many(from: u64, count: u64, jobs: usize, plant: Option<Plant>) -> Outcome {
+fn many(from: u64, count: u64, jobs: usize, command: &str) -> Outcome {
     let began = Instant::now();
-    let more: Vec<String> = plant
-        .and_then(|plant| plant.to_possible_value())
-        .map(|value| vec!["--plant".to_owned(), value.get_name().to_owned()])
-        .unwrap_or_default();
+    let arguments: Vec<_> = command.split(' ').collect();
     let mut failed = Vec::new();
-    seeds::run(from, count, jobs, &more, |seed, output| {
+    seeds::run(from, count, jobs, &arguments, |seed, output| {
         let out = &mut io::stdout().lock();
         let verdict = match output.status.code() {
             Some(0) => "held",

@@ -10,7 +10,10 @@ use std::{
     time::Duration,
 };
 
-use futures::{FutureExt, future::BoxFuture};
+use futures::{
+    FutureExt,
+    future::{BoxFuture, select_all},
+};
 use parking_lot::Mutex;
 use raft::env::{BoxStream, ConnInfo, Dial, Listen, PeerIdentity, Purpose, Target, Transport};
 use statemachine::NodeId;
@@ -30,6 +33,26 @@ pub const RAFT_PORT: u16 = 7500;
 pub const API_PORT: u16 = 7400;
 /// Port for clients that talk to consensus directly.
 pub const CLIENT_PORT: u16 = 7300;
+
+/// Returns the API port of the data-plane peer with this number, from 1.
+///
+/// All peers run on one host, so the port that a peer connects to stands in for its certificate.
+#[must_use]
+pub fn peer_port(number: u16) -> u16 {
+    API_PORT + number
+}
+
+/// Returns the id of the data-plane peer with this number.
+#[must_use]
+pub fn peer_id(number: u16) -> String {
+    format!("peer-{number}")
+}
+
+/// Returns the SPIFFE id of a data-plane peer.
+#[must_use]
+pub fn peer_uri(id: &str) -> String {
+    format!("spiffe://{MESH}/peer/{id}")
+}
 
 /// A node's name on the simulated network.
 #[must_use]
@@ -175,6 +198,27 @@ impl Listen for SimListen {
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
         self.listener.local_addr()
+    }
+}
+
+/// Accepts API connections. The listener at index 0 serves clients and nodes, and the one at index n serves peer n.
+pub struct ApiListen(pub Vec<SimListen>);
+
+impl Listen for ApiListen {
+    fn accept(&mut self) -> BoxFuture<'_, io::Result<(BoxStream, ConnInfo)>> {
+        async move {
+            let (accepted, index, _) = select_all(self.0.iter_mut().map(Listen::accept)).await;
+            let (stream, mut info) = accepted?;
+            if let Ok(number @ 1..) = u16::try_from(index) {
+                info.identity = Some(PeerIdentity::stated(peer_uri(&peer_id(number))));
+            }
+            Ok((stream, info))
+        }
+        .boxed()
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.0.first().ok_or(io::ErrorKind::NotFound)?.local_addr()
     }
 }
 

@@ -26,14 +26,17 @@ use raft::{
     },
     env::Transport,
 };
-use statemachine::{ClusterId, MeshId, NodeId, cluster::Incarnation};
+use statemachine::{ClusterId, MeshId, NodeId, cluster::Incarnation, load::Scorers};
 use tokio::sync::broadcast::error::RecvError;
 use turmoil::net::TcpListener;
 
 use crate::{
     clock::{self, SimClock},
     history::History,
-    network::{API_PORT, CLIENT_PORT, CLUSTER, Links, MESH, RAFT_PORT, SimDial, SimListen, client_uri, host},
+    network::{
+        API_PORT, ApiListen, CLIENT_PORT, CLUSTER, Links, MESH, RAFT_PORT, SimDial, SimListen, client_uri, host,
+        peer_port, peer_uri,
+    },
     orders::{self, Orders},
     plant::Plant,
     port,
@@ -58,6 +61,8 @@ pub struct Machine {
     pub handle: Mutex<Option<Handle>>,
     /// What operators ask of it.
     pub orders: Orders,
+    /// The number of data-plane peers that it accepts.
+    peers: u16,
     topology: Topology,
     seed: u64,
     plant: Option<Plant>,
@@ -93,6 +98,7 @@ impl Machine {
             space: Arc::default(),
             handle: Mutex::new(None),
             orders: Orders::default(),
+            peers: 0,
             topology,
             seed,
             plant,
@@ -101,6 +107,12 @@ impl Machine {
             links,
             history,
         }
+    }
+
+    /// Makes its node accept this many data-plane peers.
+    #[must_use]
+    pub fn with_peers(self, peers: u16) -> Self {
+        Self { peers, ..self }
     }
 
     /// Puts empty disks in. No process may run on it.
@@ -165,10 +177,14 @@ impl Machine {
                 transport,
             })
         };
+        let mut api = vec![listen(API_PORT, Transport::H2).await?];
+        for number in 1..=self.peers {
+            api.push(listen(peer_port(number), Transport::H2).await?);
+        }
         Ok(Env {
             log: self.log.open(),
             state: self.state.open(),
-            api: Box::new(listen(API_PORT, Transport::H2).await?),
+            api: Box::new(ApiListen(api)),
             quic: None,
             raft: Box::new(listen(RAFT_PORT, Transport::Raft).await?),
             dial: Arc::new(SimDial {
@@ -178,6 +194,7 @@ impl Machine {
             clock: Arc::new(SimClock::ahead_by(self.clock_ahead_ms.clone())),
             rng: Box::new(rng(self.seed, (life << 16) ^ self.id.0)),
             threads: Threads::Inline,
+            scorers: Scorers::default(),
             signer: Arc::new(Stamp(self.id)),
             auth: Arc::new(authenticator()?),
             alarms: Arc::new(Vec::new),
@@ -279,7 +296,7 @@ fn config(node: NodeId, topology: Topology) -> Config {
     config
 }
 
-/// Every client may do everything, under its own name.
+/// Every client may do everything, under its own name. A data-plane peer acts only for itself.
 fn authenticator() -> Result<Authenticator, Box<dyn Error>> {
     let binding = |number| {
         let client = format!("c{number}");
@@ -289,8 +306,13 @@ fn authenticator() -> Result<Authenticator, Box<dyn Error>> {
             scopes: vec!["mesh.admin".to_owned()],
         }
     };
+    let peers = Binding {
+        matches: peer_uri("*"),
+        subject: String::new(),
+        scopes: vec!["mesh.peer".to_owned(), "mesh.observe".to_owned()],
+    };
     let config = AuthConfig {
-        bindings: (1..=CLIENTS).map(binding).collect(),
+        bindings: (1..=CLIENTS).map(binding).chain([peers]).collect(),
         ..AuthConfig::default()
     };
     Ok(Authenticator::new(

@@ -2,9 +2,11 @@
 
 use std::io::{self, Write};
 
+use clap::ValueEnum;
+
 use crate::{
     history::Line,
-    invariants::{Silence, silences},
+    invariants::{Findings, Silence, silences},
     run::Story,
 };
 
@@ -18,15 +20,7 @@ const TAIL: usize = 40;
 pub fn write(out: &mut impl Write, story: &Story, trace: bool) -> io::Result<()> {
     let lines = &story.evidence.record.lines;
     let wrong = !story.held() || !story.coverage.gaps.is_empty();
-    if trace {
-        lines.iter().try_for_each(|each| line(out, each))?;
-    } else if wrong {
-        writeln!(out, "the last lines:")?;
-        lines
-            .iter()
-            .skip(lines.len().saturating_sub(TAIL))
-            .try_for_each(|each| line(out, each))?;
-    }
+    write_log(out, lines, trace, wrong)?;
     let seed = story.options.seed;
     writeln!(
         out,
@@ -67,7 +61,34 @@ pub fn write(out: &mut impl Write, story: &Story, trace: bool) -> io::Result<()>
             "  the longest time without a write while a majority was connected: {lasts:.3}s from {from:.3}s on"
         )?;
     }
-    for (name, findings) in &story.findings {
+    write_findings(out, &story.findings, &coverage.gaps)?;
+    if wrong {
+        writeln!(
+            out,
+            "replay: cargo run --release --bin meshkit-chaos -- run --seed {seed}{} --trace",
+            plant_flag(story.options.plant)
+        )?;
+    }
+    Ok(())
+}
+
+/// Writes the whole log if `trace` is set, and otherwise its end if the run failed.
+pub(crate) fn write_log(out: &mut impl Write, lines: &[Line], trace: bool, failed: bool) -> io::Result<()> {
+    if trace {
+        lines.iter().try_for_each(|each| line(out, each))?;
+    } else if failed {
+        writeln!(out, "the last lines:")?;
+        lines
+            .iter()
+            .skip(lines.len().saturating_sub(TAIL))
+            .try_for_each(|each| line(out, each))?;
+    }
+    Ok(())
+}
+
+/// Writes each invariant's verdict, and the gaps in coverage.
+pub(crate) fn write_findings(out: &mut impl Write, all: &[(&str, Findings)], gaps: &[String]) -> io::Result<()> {
+    for (name, findings) in all {
         let found = findings.violations.len() + findings.suppressed;
         let verdict = if found == 0 { "held" } else { "VIOLATED" };
         writeln!(
@@ -80,20 +101,12 @@ pub fn write(out: &mut impl Write, story: &Story, trace: bool) -> io::Result<()>
             .iter()
             .try_for_each(|violation| writeln!(out, "    {violation}"))?;
     }
-    coverage.gaps.iter().try_for_each(|gap| writeln!(out, "  GAP: {gap}"))?;
-    if wrong {
-        writeln!(
-            out,
-            "replay: cargo run --release --bin meshkit-chaos -- run --seed {seed}{} --trace",
-            plant(story)
-        )?;
-    }
-    Ok(())
+    gaps.iter().try_for_each(|gap| writeln!(out, "  GAP: {gap}"))
 }
 
-fn plant(story: &Story) -> String {
-    use clap::ValueEnum;
-    let value = story.options.plant.and_then(|plant| plant.to_possible_value());
+/// Returns the flag that plants a bug, after a space; empty without a bug.
+pub fn plant_flag(plant: Option<impl ValueEnum>) -> String {
+    let value = plant.and_then(|plant| plant.to_possible_value());
     value.map_or_else(String::new, |value| format!(" --plant {}", value.get_name()))
 }
 

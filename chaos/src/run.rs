@@ -2,6 +2,7 @@
 
 mod changes;
 mod faults;
+pub mod rebalance;
 mod rebuild;
 mod world;
 

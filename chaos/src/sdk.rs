@@ -41,13 +41,7 @@ impl Session {
     /// The SDK refuses the endpoints: a bug here.
     pub fn new(mut rng: StdRng, nodes: impl Iterator<Item = NodeId>) -> Result<Self, api_client::Error> {
         let nodes: Vec<_> = nodes.collect();
-        let endpoints = nodes.iter().copied().filter_map(endpoint).collect();
-        let entropy = SimEntropy {
-            clock: SimClock::ahead_by(Arc::default()),
-            rng: Mutex::new(rand::SeedableRng::seed_from_u64(rng.next_u64())),
-        };
-        let client = Client::builder(endpoints, Arc::new(SimConnect))
-            .entropy(Arc::new(entropy))
+        let client = builder(&mut rng, &nodes, API_PORT)
             .timeout(COMMAND)
             .attempt_timeout(READ)
             .build()?;
@@ -178,6 +172,16 @@ impl Session {
     }
 }
 
+/// Returns a builder for a client that connects to this port of the nodes.
+pub(crate) fn builder(rng: &mut StdRng, nodes: &[NodeId], port: u16) -> api_client::Builder {
+    let endpoints = nodes.iter().copied().filter_map(endpoint).collect();
+    let entropy = SimEntropy {
+        clock: SimClock::ahead_by(Arc::default()),
+        rng: Mutex::new(rand::SeedableRng::seed_from_u64(rng.next_u64())),
+    };
+    Client::builder(endpoints, Arc::new(SimConnect { port })).entropy(Arc::new(entropy))
+}
+
 fn commanded(result: api_client::Result<Answer<v1::Peer>>) -> Ended {
     match result {
         // A retry is answered with the revision of the first attempt, so that either way it took effect there.
@@ -222,11 +226,13 @@ fn answered(endpoint: &str) -> Option<NodeId> {
     node_of(endpoint.host())
 }
 
-struct SimConnect;
+struct SimConnect {
+    port: u16,
+}
 
 impl Connect for SimConnect {
     fn connect(&self, endpoint: &Endpoint) -> BoxFuture<'static, Result<BoxStream, ConnectError>> {
-        let (host, port) = (endpoint.host().to_owned(), endpoint.port());
+        let (host, port) = (endpoint.host().to_owned(), self.port);
         async move {
             match TcpStream::connect((host, port)).await {
                 Ok(stream) => Ok(Box::new(stream) as BoxStream),

@@ -10,7 +10,7 @@ use std::{
     thread,
 };
 
-/// Runs `count` seeds from `first`, `jobs` at a time; `told` is called after each, with what it came to.
+/// Runs this program with `arguments` for `count` seeds from `first`, `jobs` at a time. Calls `told` with each output.
 ///
 /// # Errors
 /// A process could not be started.
@@ -18,7 +18,7 @@ pub fn run(
     first: u64,
     count: u64,
     jobs: usize,
-    more: &[String],
+    arguments: &[&str],
     told: impl FnMut(u64, &Output) + Send,
 ) -> io::Result<()> {
     let program = std::env::current_exe()?;
@@ -33,8 +33,8 @@ pub fn run(
             let seed = first + at;
             let mut command = Command::new(&program);
             command
-                .args(["run", "--seed", &seed.to_string()])
-                .args(more)
+                .args(arguments)
+                .args(["--seed", &seed.to_string()])
                 .stdin(Stdio::null());
             let output = command.output()?;
             told.lock().unwrap_or_else(PoisonError::into_inner)(seed, &output);

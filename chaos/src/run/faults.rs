@@ -49,16 +49,9 @@ impl World {
         let at_stake = |machine: &Arc<Machine>| machine.state.unsynced() > 0 && machine.log.unsynced() > 0;
         self.until(PATIENCE, |_| machines.iter().any(at_stake))?;
         let running = machines.iter().filter(|machine| self.stop(machine)).count();
-        let (mut lost, mut pages) = (0, 0);
-        for machine in &machines {
-            // Applied entries that were not flushed are always lost; the log may survive whole.
-            let is_first = self.pages_lost + pages == 0;
-            let tear = |tail: &mut Tail<'_>| pages += tear(tail, is_first, &mut self.rng);
-            for Lost { logged, unlogged } in [machine.log.power_loss_torn(tear), machine.state.power_loss(|_| 0)] {
-                lost += logged + unlogged;
-            }
-        }
-        self.pages_lost += pages;
+        let pages_before = self.pages_lost;
+        let lost: u64 = machines.iter().map(|machine| self.lose_unsynced(machine)).sum();
+        let pages = self.pages_lost - pages_before;
         self.pass(lasts)?;
         for machine in &machines {
             self.sim.bounce(host(machine.id));
@@ -71,11 +64,31 @@ impl World {
         ))
     }
 
+    /// Cuts the power of a stopped machine's disks. Returns the number of lost writes.
+    pub(super) fn lose_unsynced(&mut self, machine: &Machine) -> u64 {
+        // Applied entries that were not flushed are always lost; the log may survive whole.
+        let is_first = self.pages_lost == 0;
+        let tear = |tail: &mut Tail<'_>| self.pages_lost += tear(tail, is_first, &mut self.rng);
+        let losses = [machine.log.power_loss_torn(tear), machine.state.power_loss(|_| 0)];
+        losses
+            .iter()
+            .map(|Lost { logged, unlogged }| (logged + unlogged) as u64)
+            .sum()
+    }
+
     /// Cuts a node off from the others, both ways.
     pub(super) fn partition(&mut self, node: NodeId, lasts: Duration) -> Effect {
-        let others = self.topology.nodes().filter(|other| *other != node);
-        let links: Vec<_> = others.flat_map(|other| [(node, other), (other, node)]).collect();
-        self.cut(&links, lasts)
+        self.cut(&self.links_of(node), lasts)
+    }
+
+    /// Returns the links between a node and all others, in both directions.
+    pub(super) fn links_of(&self, node: NodeId) -> Vec<Direction> {
+        let others = self
+            .machines
+            .iter()
+            .map(|machine| machine.id)
+            .filter(|other| *other != node);
+        others.flat_map(|other| [(node, other), (other, node)]).collect()
     }
 
     /// Cuts a node off from the others in one direction.
@@ -116,19 +129,29 @@ impl World {
 
     /// Cuts links, each in one direction.
     fn cut(&mut self, links: &[Direction], lasts: Duration) -> Effect {
+        self.sever(links);
+        self.pass(lasts)?;
+        // If nothing was sent into them meanwhile, the cut was not felt yet.
+        self.until(FELT_WITHIN, |world| world.links.lost() > 0)?;
+        let lost = self.heal(links);
+        Ok((lost > 0, format!("{lost} sends were lost")))
+    }
+
+    pub(super) fn sever(&mut self, links: &[Direction]) {
         for link in links {
             self.sim.partition_oneway(host(link.0), host(link.1));
             self.links.cut(*link);
         }
-        self.pass(lasts)?;
-        // If nothing was sent into them meanwhile, the cut was not felt yet.
-        self.until(FELT_WITHIN, |world| world.links.lost() > 0)?;
+    }
+
+    /// Repairs severed links. Returns the number of sends that were lost in them.
+    pub(super) fn heal(&mut self, links: &[Direction]) -> u64 {
         let mut lost = 0;
         for link in links {
             lost += self.links.heal(*link);
             self.sim.repair_oneway(host(link.0), host(link.1));
         }
-        Ok((lost > 0, format!("{lost} sends were lost")))
+        lost
     }
 
     /// A node's disk runs short of space, and has plenty again.

@@ -31,6 +31,17 @@ const FAR_ROUND_TRIP: Duration = Duration::from_millis(40);
 /// A node that has applied so many entries at once has taken in a snapshot.
 const LEAP: u64 = 100;
 
+/// The machines of a world.
+pub(super) struct Layout {
+    pub(super) topology: Topology,
+    /// The nodes that get a machine.
+    pub(super) nodes: Vec<NodeId>,
+    /// The number of data-plane peers that the nodes accept.
+    pub(super) peers: u16,
+    /// The simulated time of one step.
+    pub(super) tick: Duration,
+}
+
 /// The simulation as it runs: machines, links, clients, and what was noted of them.
 pub(super) struct World {
     pub(super) sim: Sim<'static>,
@@ -65,22 +76,46 @@ impl World {
     pub(super) fn new(options: Options) -> Self {
         let Options { seed, plant } = options;
         let topology = Topology::of(seed);
+        let layout = Layout {
+            topology,
+            nodes: topology.nodes().collect(),
+            peers: 0,
+            tick: Duration::from_millis(1),
+        };
+        let mut world = Self::without_clients(seed, layout, plant);
+        for number in 1..=CLIENTS {
+            let client = Client::new(number, topology, seed, world.history.clone(), world.signals.clone());
+            world
+                .sim
+                .client(format!("c{number}"), async move { Ok(client?.run().await?) });
+        }
+        world
+    }
+
+    pub(super) fn without_clients(seed: u64, layout: Layout, plant: Option<Plant>) -> Self {
+        let Layout {
+            topology,
+            nodes,
+            peers,
+            tick,
+        } = layout;
         let mut rng = rng(seed, u64::from_be_bytes(*b"network."));
         // Clients are near all nodes.
         let near = topology.latency_max.min(Topology::SMALL.latency_max * 2);
         let mut sim = turmoil::Builder::new()
             .rng_seed(seed)
             .epoch(std::time::UNIX_EPOCH + Duration::from_millis(clock::EPOCH_MS))
-            .simulation_duration(Duration::from_secs(3600))
-            .tick_duration(Duration::from_millis(1))
+            .simulation_duration(Duration::from_secs(86_400))
+            .tick_duration(tick)
             .min_message_latency(Duration::from_millis(1))
             .max_message_latency(near)
             .tcp_capacity(4096)
             .enable_random_order()
             .build();
         let (history, links, signals) = (History::default(), Arc::new(Links::default()), Signals::default());
-        let machine = |id| Arc::new(Machine::new(id, topology, seed, links.clone(), history.clone(), plant));
-        let machines: Vec<_> = topology.nodes().map(machine).collect();
+        let machine =
+            |id| Arc::new(Machine::new(id, topology, seed, links.clone(), history.clone(), plant).with_peers(peers));
+        let machines: Vec<_> = nodes.into_iter().map(machine).collect();
         for machine in &machines {
             let software = machine.clone();
             sim.host(host(machine.id), move || software.clone().run());
@@ -91,10 +126,6 @@ impl World {
                 sim.set_link_latency(host(a), host(b), shortest);
                 sim.set_link_max_message_latency(host(a), host(b), longest);
             }
-        }
-        for number in 1..=CLIENTS {
-            let client = Client::new(number, topology, seed, history.clone(), signals.clone());
-            sim.client(format!("c{number}"), async move { Ok(client?.run().await?) });
         }
         Self {
             sim,
@@ -245,7 +276,7 @@ impl World {
 
     /// The nodes that run: all that were not removed.
     pub(super) fn members(&self) -> Vec<NodeId> {
-        let all = self.topology.nodes();
+        let all = self.machines.iter().map(|machine| machine.id);
         all.filter(|node| self.removed.iter().all(|(gone, _)| gone != node))
             .collect()
     }

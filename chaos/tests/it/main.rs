@@ -2,6 +2,7 @@
 
 mod fitness;
 mod plants;
+mod rebalance;
 mod replay;
 mod seeds;
 

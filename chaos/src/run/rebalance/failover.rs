@@ -1,0 +1,116 @@
+//! Takes the leader away until another node leads.
+
+use std::{error::Error, fmt};
+
+use rand::Rng;
+use statemachine::{NodeId, Revision};
+
+use super::Scenario;
+use crate::{network::host, run::PATIENCE};
+
+/// The fault that ends a leadership.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LeaderFault {
+    /// The leader crashes, and its disks lose their unsynced writes.
+    PowerLoss,
+    /// The leader is cut off from the other nodes. It keeps running, and peers still reach it.
+    Partition,
+}
+
+/// One forced change of leader.
+#[derive(Debug, Clone)]
+pub struct Failover {
+    /// The steps that it follows: more than one if they were committed together, or during the previous election.
+    pub revisions: Vec<Revision>,
+    /// The fault.
+    pub fault: LeaderFault,
+    /// The leader that it hit.
+    pub leader: NodeId,
+    /// The node that won a later term while the fault lasted.
+    pub successor: Option<NodeId>,
+    /// The number of writes or sends that were lost.
+    pub lost: u64,
+}
+
+impl Failover {
+    /// Returns true if the fault changed the leader. A partition must also have dropped a message.
+    #[must_use]
+    pub fn fired(&self) -> bool {
+        self.successor.is_some() && (self.fault == LeaderFault::PowerLoss || self.lost > 0)
+    }
+}
+
+impl fmt::Display for Failover {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { leader, lost, .. } = self;
+        match self.fault {
+            LeaderFault::PowerLoss => write!(f, "power loss of n{leader} lost {lost} writes")?,
+            LeaderFault::Partition => write!(f, "partition of n{leader} lost {lost} sends")?,
+        }
+        match self.successor {
+            Some(node) => write!(f, "; n{node} took over"),
+            None => write!(f, "; no node took over"),
+        }
+    }
+}
+
+impl Scenario {
+    pub(super) fn fail_over(&mut self, leader: NodeId, revisions: Vec<Revision>) -> Result<(), Box<dyn Error>> {
+        let (fault, term) = (self.choose_fault(), self.term_of(leader));
+        let (lost, successor) = match fault {
+            LeaderFault::PowerLoss => {
+                let machine = self.world.machine(leader).ok_or("the leader has no machine")?;
+                self.world.stop(&machine);
+                let lost = self.world.lose_unsynced(&machine);
+                let successor = self.await_successor(leader, term)?;
+                self.world.sim.bounce(host(leader));
+                (lost, successor)
+            }
+            LeaderFault::Partition => {
+                let links = self.world.links_of(leader);
+                self.world.sever(&links);
+                let successor = self.await_successor(leader, term)?;
+                (self.world.heal(&links), successor)
+            }
+        };
+        let failover = Failover {
+            revisions,
+            fault,
+            leader,
+            successor,
+            lost,
+        };
+        self.world.note(failover.to_string());
+        self.failovers.push(failover);
+        Ok(())
+    }
+
+    fn choose_fault(&mut self) -> LeaderFault {
+        match self.options.seed % 3 {
+            // A restarted node would apply entries without the planted bug, and diverge.
+            _ if self.options.plant.is_some() => LeaderFault::Partition,
+            0 => LeaderFault::PowerLoss,
+            2 if self.world.rng.random() => LeaderFault::PowerLoss,
+            _ => LeaderFault::Partition,
+        }
+    }
+
+    fn await_successor(&mut self, old: NodeId, term: Option<u64>) -> Result<Option<NodeId>, Box<dyn Error>> {
+        let deadline = self.world.sim.elapsed() + PATIENCE;
+        while self.world.sim.elapsed() < deadline {
+            self.tick()?;
+            let successor = self
+                .world
+                .leader()
+                .filter(|node| *node != old && self.term_of(*node) > term);
+            if successor.is_some() {
+                return Ok(successor);
+            }
+        }
+        Ok(None)
+    }
+
+    fn term_of(&self, node: NodeId) -> Option<u64> {
+        Some(self.world.machine(node)?.handle.lock().as_ref()?.status().term)
+    }
+}

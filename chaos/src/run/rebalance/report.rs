@@ -1,0 +1,64 @@
+//! Prints the outcome of a run.
+
+use std::{
+    collections::BTreeMap,
+    io::{self, Write},
+};
+
+use super::{LeaderFault, Options, Outcome, Step, checks};
+use crate::report::{plant_flag, write_findings, write_log};
+
+impl Outcome {
+    /// Writes the coverage and the verdicts; with `trace`, also every step and failover.
+    ///
+    /// # Errors
+    /// The output could not be written.
+    pub fn write(&self, out: &mut impl Write, trace: bool) -> io::Result<()> {
+        let Options { seed, shards, plant } = self.options;
+        let gaps = self.gaps();
+        let failed = !self.held() || !gaps.is_empty();
+        write_log(out, &self.record.lines, trace, failed)?;
+        writeln!(
+            out,
+            "seed {seed}: {:.1} simulated seconds, log {}",
+            self.simulated.as_secs_f64(),
+            self.record.hash()
+        )?;
+        let [power_losses, partitions] = [LeaderFault::PowerLoss, LeaderFault::Partition].map(|fault| {
+            self.failovers
+                .iter()
+                .filter(|failover| failover.fault == fault && failover.fired())
+                .count()
+        });
+        writeln!(
+            out,
+            "  {} steps; fired: power-loss {power_losses}, partition {partitions}",
+            self.steps.len()
+        )?;
+        let mut counts = BTreeMap::new();
+        for transition in self.steps.iter().flat_map(Step::transitions) {
+            *counts.entry(transition).or_insert(0) += 1;
+        }
+        let counts: Vec<_> = counts
+            .iter()
+            .map(|(transition, count)| format!("{transition} {count}"))
+            .collect();
+        writeln!(out, "  transitions: {}", counts.join(", "))?;
+        if let Some(wait) = checks::waits(&self.steps, self.simulated)
+            .iter()
+            .map(|(_, wait)| wait)
+            .max()
+        {
+            writeln!(out, "  the longest time from a fault to the plan's next step: {wait:?}")?;
+        }
+        write_findings(out, &self.findings, &gaps)?;
+        if failed {
+            let arguments = format!("rebalance --seed {seed} --shards {shards}{}", plant_flag(plant));
+            writeln!(
+                out,
+                "replay: cargo run --release --bin meshkit-chaos -- {arguments} --trace"
+            )?;
+        }
+        Ok(())
+    }
+}

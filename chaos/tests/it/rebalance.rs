@@ -1,0 +1,133 @@
+//! The rebalancer under a failover at every step, and planted bugs that its invariants have to find.
+
+#![allow(clippy::unwrap_used, reason = "tests")]
+
+use std::{sync::Arc, time::Duration};
+
+use meshkit_chaos::run::rebalance::{self, Options, Outcome, Step, Transition, checks};
+use statemachine::record::{MoveStep, PlanState, Record, Shard};
+
+use crate::{chaos, text};
+
+const BEGUN: Transition = Transition::Move(MoveStep::Preparing);
+
+fn holds(seed: &str) -> String {
+    let output = chaos(&["rebalance", "--seed", seed, "--trace"]);
+    assert!(output.status.success(), "{}", text(&output));
+    text(&output)
+}
+
+#[test]
+fn plans_survive_a_partition_of_the_leader_at_every_step() {
+    let log = holds("1");
+    for expected in [
+        "power-loss 0,",
+        "plan paused",
+        "plan resumed",
+        "plan cancelled",
+        "move abandoned",
+    ] {
+        assert!(log.contains(expected), "`{expected}` is missing:\n{log}");
+    }
+}
+
+#[test]
+fn concurrent_moves_survive_mixed_faults_and_the_seed_replays_exactly() {
+    let (first, second) = (holds("5"), holds("5"));
+    assert!(
+        first.contains("power loss of") && first.contains("partition of"),
+        "{first}"
+    );
+    assert_eq!(first.lines().zip(second.lines()).find(|(a, b)| a != b), None);
+}
+
+#[test]
+fn bugs_planted_in_nodes_and_peers_are_found() {
+    for (plant, invariant) in [
+        ("skipped-move", "no-lost-move"),
+        ("stray-move", "approved-moves"),
+        ("stalled-plan", "resumption"),
+        ("lingering-owner", "one-owner"),
+    ] {
+        let output = chaos(&["rebalance", "--seed", "1", "--plant", plant]);
+        let log = text(&output);
+        assert_eq!(output.status.code(), Some(1), "{plant}:\n{log}");
+        assert!(
+            log.contains(&format!("invariant {invariant}: VIOLATED")),
+            "{plant}:\n{log}"
+        );
+    }
+}
+
+#[test]
+fn plans_survive_a_power_loss_at_every_step_and_bugs_planted_in_the_record_are_found() {
+    let mut outcome = rebalance::run(Options {
+        seed: 0,
+        shards: 32,
+        plant: None,
+    })
+    .unwrap();
+    let mut log = Vec::new();
+    outcome.write(&mut log, true).unwrap();
+    assert!(
+        outcome.held() && outcome.gaps().is_empty(),
+        "{}",
+        String::from_utf8_lossy(&log)
+    );
+    let lossy = outcome.failovers.iter().filter(|failover| failover.lost > 0).count();
+    assert!(
+        lossy * 2 > outcome.steps.len(),
+        "only {lossy} power losses lost a write"
+    );
+
+    tampered_steps_are_found(&outcome);
+
+    outcome.failovers[3].successor = None;
+    assert!(outcome.gaps()[0].starts_with("fault did not fire"));
+    outcome.failovers.remove(3);
+    assert!(outcome.gaps()[0].starts_with("no failover followed"));
+}
+
+fn tampered_steps_are_found(outcome: &Outcome) {
+    let found = |invariant: &str, at: Transition, tamper: fn(&mut Vec<Step>, usize)| {
+        let mut steps = outcome.steps.clone();
+        let index = steps
+            .iter()
+            .position(|step| step.transitions().any(|transition| transition == at))
+            .unwrap();
+        tamper(&mut steps, index);
+        let findings = checks::all(&steps, outcome.simulated);
+        findings
+            .iter()
+            .any(|(name, findings)| *name == invariant && !findings.violations.is_empty())
+    };
+    let (switched, started) = (Transition::Switched, Transition::Plan(PlanState::Executing));
+    let repeat = |steps: &mut Vec<Step>, at: usize| steps.insert(at, steps[at].clone());
+    assert!(found("no-lost-move", switched, |steps, at| drop(steps.remove(at))));
+    assert!(found("no-lost-move", switched, |steps, at| steps.truncate(at)));
+    assert!(found("no-doubled-move", BEGUN, repeat));
+    assert!(found("no-doubled-move", switched, repeat));
+    assert!(found("approved-moves", Transition::Plan(PlanState::Pending), repeat));
+    assert!(found("approved-moves", switched, |steps, at| shard(&mut steps[at])
+        .owner = None));
+    assert!(found("approved-moves", started, |steps, at| {
+        // The plan stays pending while its shards move.
+        for step in &mut steps[at..] {
+            step.changes
+                .retain(|change| !matches!(change.after, Some(Record::Plan(_))));
+        }
+    }));
+    assert!(found("epochs", switched, |steps, at| shard(&mut steps[at]).epoch += 1));
+    assert!(found("epochs", switched, |steps, at| shard(&mut steps[at]).epoch -= 1));
+    assert!(found("epochs", BEGUN, |steps, at| shard(&mut steps[at]).epoch += 1));
+    assert!(found("resumption", BEGUN, |steps, at| steps[at + 1].at =
+        steps[at].at + Duration::from_millis(10_001)));
+}
+
+fn shard(step: &mut Step) -> &mut Shard {
+    let written = step.changes.iter_mut().find_map(|change| match &mut change.after {
+        Some(Record::Shard(shard)) => Some(Arc::make_mut(shard)),
+        _ => None,
+    });
+    written.unwrap()
+}
