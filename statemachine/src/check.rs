@@ -138,6 +138,8 @@ rules! {
     OPERATION_EXISTS: "not_found", "the operation exists";
     /// Cancel.
     OPERATION_RUNS: "operation_finished", "the operation runs";
+    /// Cancel.
+    OPERATION_REVERSIBLE: "namespace_busy", "the operation is not deleting a namespace";
     /// Approve.
     APPROVER_TOLD_APART: "approver_ambiguous", "the approver is surely another person";
     /// Verbs of a cluster.

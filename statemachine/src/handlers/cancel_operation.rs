@@ -28,7 +28,11 @@ impl Handler for CancelOperation {
     }
 
     fn rules(&self) -> &'static [&'static Rule] {
-        &[check::OPERATION_EXISTS, check::OPERATION_RUNS]
+        &[
+            check::OPERATION_EXISTS,
+            check::OPERATION_RUNS,
+            check::OPERATION_REVERSIBLE,
+        ]
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
@@ -41,7 +45,7 @@ impl Handler for CancelOperation {
                 state,
             }
         })?;
-        match &operation.kind {
+        let unwound = match &operation.kind {
             // No rule of its own: a peer that is being drained is there.
             OperationKind::DrainPeer(id) => {
                 view.mesh
@@ -57,6 +61,11 @@ impl Handler for CancelOperation {
                 Ok(unwind_all(view, operation, selection, OperationState::Cancelled, &why))
             }
             OperationKind::ShapeNamespace(namespace) => shape_namespace::unwind(view, operation, namespace),
-        }
+        };
+        view.check_form(
+            check::OPERATION_REVERSIBLE,
+            unwound.as_ref().map(drop).map_err(Clone::clone),
+        )?;
+        unwound
     }
 }
