@@ -22,6 +22,11 @@ pub(crate) fn inverse(mesh: &MeshState, plan: &Plan, body: &PlanBody, now: Stamp
         if !matches!(plan.move_state(index), MoveState::Done | MoveState::Moving) {
             continue;
         }
+        let at_rest = mesh.shard(&planned.shard).filter(|shard| shard.moving.is_none());
+        let has_returned = at_rest.is_some_and(|shard| shard.owner.as_ref() == Some(&planned.from));
+        if has_returned {
+            continue;
+        }
         planned.shift(&mut shares);
         let back = PlannedMove {
             epoch: planned.epoch.saturating_add(1),

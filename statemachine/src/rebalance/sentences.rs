@@ -106,6 +106,7 @@ impl Plan {
             Some(PlanEnd::Cancelled { actor, reason }) => decided("cancelled", actor, reason),
             Some(PlanEnd::Rejected { actor, reason }) => decided("rejected", actor, reason),
             Some(PlanEnd::Stale(why)) => why.detail(),
+            Some(PlanEnd::Blocked(guardrail)) => format!("no shard can move: {}", guardrail.detail()),
         };
         match self.started {
             Some(_) => format!("{cause}; {}", self.tally()),

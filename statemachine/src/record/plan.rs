@@ -225,6 +225,8 @@ pub enum PlanEnd {
     },
     /// It went stale.
     Stale(Staleness),
+    /// It has no moves although a peer is outside its band. Holds the first rule that prevents one.
+    Blocked(Guardrail),
 }
 
 impl PlanEnd {
@@ -232,7 +234,7 @@ impl PlanEnd {
     #[must_use]
     pub const fn state(&self) -> PlanState {
         match self {
-            Self::Completed => PlanState::Completed,
+            Self::Completed | Self::Blocked(_) => PlanState::Completed,
             Self::TrialFailed | Self::MovesFailed | Self::DeadlinePassed | Self::HealthWorsened(_) => PlanState::Failed,
             Self::Cancelled { .. } => PlanState::Cancelled,
             Self::Rejected { .. } => PlanState::Rejected,

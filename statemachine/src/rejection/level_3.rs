@@ -76,13 +76,13 @@ macro_rules! level_3 {
         NothingToRollBack {
             /// The plan.
             plan: PlanId,
-            /// The first rule that keeps a shard from returning; none if the plan moved nothing.
+            /// The first rule that keeps a shard from returning; none if no shard has to return.
             obstacle: Option<Guardrail>,
         } => {
             code: "nothing_to_roll_back",
             detail: match obstacle {
                 Some(obstacle) => format!("cannot roll back plan `{plan}`: no shard can return; {}", obstacle.detail()),
-                None => format!("cannot roll back plan `{plan}`: it moved no shard"),
+                None => format!("cannot roll back plan `{plan}`: it moved no shard, or its shards are back already"),
             },
             hint: match obstacle {
                 Some(obstacle) => obstacle.hint(),

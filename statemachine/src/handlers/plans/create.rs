@@ -173,7 +173,8 @@ fn pending(view: &View<'_>, purpose: PlanPurpose, namespace: Option<NamespaceId>
 fn create(view: &View<'_>, mut plan: Plan, body: PlanBody) -> Result<Effects, Rejection> {
     let id = plan.id.clone();
     let heads = if body.moves.is_empty() {
-        plan.finish(PlanEnd::Completed, view.stamp);
+        let obstacle = body.not_moved.first().cloned();
+        plan.finish(obstacle.map_or(PlanEnd::Completed, PlanEnd::Blocked), view.stamp);
         vec![plan]
     } else if lifecycle::is_automatic(view.mesh, &plan, &body) {
         check_none_executes(view)?;

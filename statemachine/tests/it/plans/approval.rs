@@ -201,3 +201,13 @@ fn controller_state_ignores_old_versions_and_never_hides_an_open_plan() {
     let record = world.state.mesh.rebalancer().unwrap();
     assert_eq!((record.state, record.meta.version), (RebalancerState::Executing, 5));
 }
+
+#[test]
+fn outcome_of_a_plan_without_moves_names_the_rule_that_prevents_them() {
+    let mut world = lopsided(8);
+    let mut plan = draft(&world.state.mesh, []);
+    plan.body.not_moved.push(Guardrail::new(GuardrailRule::Window, 0, 0));
+    let id = world.create_as("alice", plan);
+    assert_eq!(world.head(&id).state, PlanState::Completed);
+    assert!(world.head(&id).outcome().contains("maintenance window"));
+}

@@ -84,10 +84,7 @@ fn invalid_namespace_policies_are_refused_with_their_field() {
         ("window", set_policy(|policy| policy.window = "at night".into())),
     ] {
         let refusal = world.refusal(command.clone());
-        assert!(
-            refusal.detail().contains(&format!("rebalance.{field}")),
-            "{refusal:?}"
-        );
+        assert!(refusal.detail().contains(&format!("rebalance.{field}")), "{refusal:?}");
         let create = CreateNamespace {
             id: "carts".parse().unwrap(),
             spec: shards::spec(4, 0, HandOff::Exclusive),

@@ -28,7 +28,8 @@ fn rollback_right_after_a_cancel_also_undoes_the_moves_in_flight() {
     assert_eq!(world.begin_next(&back), 0);
     world.execute(&back);
     assert_eq!(world.owned_counts(), [40, 0, 0, 0]);
-    assert_eq!(world.refusal(RollbackPlan { id }).code(), "nothing_to_roll_back");
+    let again = world.refusal(RollbackPlan { id });
+    assert!(matches!(again, Rejection::NothingToRollBack { obstacle: None, .. }));
 }
 
 #[test]
@@ -63,7 +64,7 @@ fn refused_rollback_names_the_obstacle() {
         world
             .refusal(RollbackPlan { id })
             .detail()
-            .ends_with("it moved no shard")
+            .contains("it moved no shard")
     );
     let id = world.started_plan(spread(2));
     world.execute(&id);
