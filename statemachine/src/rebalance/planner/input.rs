@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     Goal, PlanRequest,
+    peer_index::PeerIndex,
     search::{self, Group, Mobility, Problem, is_beyond, ratio},
 };
 use crate::{
@@ -178,9 +179,15 @@ impl<'a> Input<'a> {
     }
 
     /// Returns the rule that keeps a shard with its owner; of several, the last in order.
-    pub fn pin(&self, group: usize, shard: &Shard) -> Option<Pin> {
+    pub fn pin(&self, group: usize, shard: &Shard, copies: &[usize]) -> Option<Pin> {
         let NamespaceEntry { policy, pin, .. } = &self.namespaces[group];
-        let healthy = healthy_copies(self.mesh, shard);
+        // A peer that takes shards is healthy. That spares nearly every shard the lookup of its copies' records.
+        let all_take = copies.iter().all(|copy| self.problem.peers[*copy].takes);
+        let healthy = if all_take {
+            copies.len() as u64
+        } else {
+            healthy_copies(self.mesh, shard)
+        };
         let left_ms = policy.rest_left_ms(shard, self.request.now_ms);
         (*pin)
             .max((shard.status != ShardStatus::Active).then_some(Pin::Held))
@@ -189,8 +196,8 @@ impl<'a> Input<'a> {
     }
 
     fn read_shards(&mut self) {
-        let ids: Vec<&str> = self.peers.iter().map(|entry| entry.record.id.as_str()).collect();
-        let index_of = |id: &PeerId| ids.binary_search(&id.as_str()).ok();
+        let index = PeerIndex::new(self.peers.iter().map(|entry| &entry.record.id));
+        let index_of = |id: &PeerId| index.get(id);
         for (group, namespace) in self.mesh.namespaces_after(None).enumerate() {
             let loads = self.loads.shards_of(&namespace.id);
             for shard in self.mesh.shards_of(&namespace.id) {
@@ -198,13 +205,13 @@ impl<'a> Input<'a> {
                 let Some(owner) = bound_for.and_then(index_of) else {
                     continue;
                 };
-                let mobility = match self.pin(group, shard) {
+                let first_copy = self.problem.copies.len();
+                self.problem.copies.extend(shard.replicas.iter().filter_map(index_of));
+                let mobility = match self.pin(group, shard, &self.problem.copies[first_copy..]) {
                     None => Mobility::Free,
                     Some(Pin::Cooldown { .. }) if self.problem.fills => Mobility::Reluctant,
                     Some(_) => Mobility::Pinned,
                 };
-                let first_copy = self.problem.copies.len();
-                self.problem.copies.extend(shard.replicas.iter().filter_map(index_of));
                 let (load, copies) = (loads.get(shard.id.index), first_copy..self.problem.copies.len());
                 self.problem.shards.push(search::Shard {
                     load,

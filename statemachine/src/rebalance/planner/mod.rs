@@ -5,6 +5,7 @@
 
 mod input;
 mod output;
+mod peer_index;
 mod request;
 mod search;
 

@@ -135,7 +135,7 @@ fn pinned(input: &Input, shard: usize) -> Option<Guardrail> {
     let group = input.problem.shards[shard].group;
     let namespace = &input.namespaces[group];
     let policy = &namespace.policy;
-    let guardrail = match input.pin(group, input.shards[shard])? {
+    let guardrail = match input.pin(group, input.shards[shard], input.problem.copies_of(shard))? {
         Pin::Cooldown { left_ms } => {
             Guardrail::new(Rule::ShardRest, policy.shard_rest_ms - left_ms, policy.shard_rest_ms)
                 .until(input.request.wall_ms.saturating_add(left_ms))

@@ -183,6 +183,12 @@ fn swap_whose_first_half_does_harm_is_not_planned() {
 }
 
 #[test]
+fn newcomer_beside_a_single_shard_is_told_that_it_does_not_fit() {
+    let fleet = Fleet::new(&[100; 2], &runs([(0, 1, 100)]));
+    assert_stops(fleet.plan(newcomers([1])), 0, hit(1, Rule::NoRoom, 200, 110));
+}
+
+#[test]
 fn moves_below_the_least_gain_are_not_planned() {
     let mut fleet = Fleet::new(&[100; 2], &runs([(0, 2, 6_000), (0, 2, 10), (1, 2, 4_000)]));
     assert_stops(fleet.plan(due([0])), 0, hit(0, Rule::Gain, 1, 7));

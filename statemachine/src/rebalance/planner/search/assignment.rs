@@ -7,7 +7,7 @@ use super::{
 };
 
 /// The number of shards that are compared if many would do.
-const SAMPLE: usize = 128;
+const SAMPLE: usize = 64;
 
 /// A direction in which load may move.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,7 +72,8 @@ impl<'a> Assignment<'a> {
         let last_pool = problem.peers.iter().filter_map(|peer| peer.pool).max();
         let mut pools = vec![Pool::default(); last_pool.map_or(0, |last| last + 1)];
         for (peer, bin) in problem.peers.iter().zip(&mut bins) {
-            bin.movable.sort_unstable();
+            // Most shards of a peer have one estimate, and this sort is linear on such runs.
+            bin.movable.sort_by_key(|item| item.load);
             let Some(pool) = peer.pool.map(|pool| &mut pools[pool]) else {
                 continue;
             };

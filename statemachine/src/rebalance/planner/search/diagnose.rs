@@ -18,7 +18,9 @@ pub fn obstacles(assignment: &Assignment, due: usize) -> Vec<Obstacle> {
     let routes = if bin.excess() > 0 {
         assignment.routes_from(due, |_| true)
     } else if assignment.problem.peers[due].takes {
-        assignment.routes_to(due, |from| !bins[from].is_dominated())
+        let sources = |dominated| assignment.routes_to(due, |from| bins[from].is_dominated() == dominated);
+        let ordinary = sources(false);
+        if ordinary.is_empty() { sources(true) } else { ordinary }
     } else {
         return vec![Obstacle::TakesNothing];
     };
