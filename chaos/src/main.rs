@@ -68,7 +68,7 @@ struct RebalanceArguments {
     /// The seed; with --count, the first seed.
     #[arg(long, default_value_t = 0)]
     seed: u64,
-    /// The number of shards. The first plan moves about a seventh of them.
+    /// The number of shards. A run moves about a third of them.
     #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(u32).range(32..=1_000))]
     shards: u32,
     /// Runs this many seeds, each in its own process.

@@ -41,7 +41,7 @@ const CONSENSUS_INVARIANTS: [&str; 5] = ["audit-chain", "digests", "leaders", "p
 pub struct Options {
     /// Determines the cluster, the faults, the number of concurrent moves and all timing.
     pub seed: u64,
-    /// The number of shards. The first plan moves about a seventh of them.
+    /// The number of shards. A run moves about a third of them.
     pub shards: u32,
     /// A bug to plant. The run then ends after its first plan.
     pub plant: Option<Plant>,
