@@ -79,13 +79,13 @@ rules! {
         "{peer} is {measured} away from its share, and the trigger is {limit}",
         "run `mesh shards rebalance plan`, or lower `rebalance.trigger`";
     Hold: "hold", Millis,
-        "{peer} has been beyond the trigger for {measured}, and the hold time is {limit}",
+        "{peer} has not been beyond the trigger for long enough: the hold time is {limit}",
         "wait, or run `mesh shards rebalance plan` to plan now";
     Rest: "rest", Millis,
-        "the last plan ended {measured} ago, and the rest between plans is {limit}",
+        "the last plan ended recently, and the rest between plans is {limit}",
         "wait, or run `mesh shards rebalance plan` to plan now";
     IncidentRest: "incident_rest", Millis,
-        "the last incident ended {measured} ago, and the rest after an incident is {limit}",
+        "the last incident ended recently, and the rest after an incident is {limit}",
         "wait, or run `mesh shards rebalance plan` to plan now";
     Ramp: "ramp", Millis,
         "{peer} joined {measured} ago, and its share grows for {limit}",
@@ -212,6 +212,9 @@ rules! {
     Unavailable: "peer_unavailable", Words("unavailable", "active"),
         "{peer} is cordoned, draining, stopping, silent or gone, and takes no shards",
         "check it with `mesh peers get` and `mesh presence list`";
+    Unrelieved: "unrelieved", Percent,
+        "{peer} carries {measured} of its share although a plan should have left it at {limit}, so only overloaded peers give shards",
+        "check that its reported load follows its shards and names the hottest, or run `mesh shards rebalance plan`";
 }
 
 impl Guardrail {

@@ -16,6 +16,8 @@ use crate::{
 const URGENT_HOLD_MS: u64 = 30_000;
 /// A peer stays due until it has been inside its band for this long.
 const RECOVERY_MS: u64 = 300_000;
+/// A peer that falls back below the trigger, but not into its band, is investigated for this long.
+const INVESTIGATE_MS: u64 = 600_000;
 
 /// The distances from the fair share that apply in a pool, in percent.
 #[derive(Debug, Default, Clone, Copy)]
@@ -58,6 +60,7 @@ pub(super) struct Timers {
     pub outside_since: Option<Stamp>,
     pub beyond_since_ms: Option<u64>,
     pub due_since_ms: Option<u64>,
+    last_beyond_ms: Option<u64>,
     urgent_since_ms: Option<u64>,
     inside_since_ms: Option<u64>,
 }
@@ -85,6 +88,9 @@ impl Timers {
         run_timer(&mut self.inside_since_ms, smoothed.percent <= limits.band, now_ms);
         run_timer(&mut self.beyond_since_ms, is_beyond, now_ms);
         run_timer(&mut self.urgent_since_ms, is_urgent, now_ms);
+        if is_beyond {
+            self.last_beyond_ms = Some(now_ms);
+        }
         if is_beyond && self.is_confirmed && self.hold(seen).is_none() {
             self.due_since_ms.get_or_insert(now_ms);
         }
@@ -175,6 +181,13 @@ impl Damping {
     /// Returns the due peers that are outside their band.
     pub fn due(&self) -> impl Iterator<Item = (&PeerId, &Timers)> {
         self.outside().filter(|(_, timers)| timers.due_since_ms.is_some())
+    }
+
+    /// Returns true if a peer outside its band is due, or has been beyond the trigger lately.
+    pub fn is_investigating(&self, seen: &Observation<'_>) -> bool {
+        let is_recent = |beyond_ms| seen.elapsed_ms(beyond_ms) < INVESTIGATE_MS;
+        self.outside()
+            .any(|(_, timers)| timers.due_since_ms.is_some() || timers.last_beyond_ms.is_some_and(is_recent))
     }
 
     pub fn is_outside(&self, peer: &PeerId) -> bool {

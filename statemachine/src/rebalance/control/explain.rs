@@ -164,11 +164,10 @@ impl Control {
         for peer in shown.iter().filter(|peer| self.needs_moves(seen, peer)) {
             let id = &peer.id;
             let is_own = |guardrail: &&Guardrail| guardrail.peer.as_ref() == Some(id);
-            if let Some(since_ms) = self.newcomers.ramp_since_ms(id) {
-                let ramp = seen.wait(GuardrailRule::Ramp, since_ms, seen.mesh.settings().rebalance_ramp_ms);
+            if self.newcomers.contains(id) {
                 guardrails.extend(self.fill_guardrail(seen, id));
                 guardrails.extend(self.fills.obstacles.iter().filter(is_own).cloned());
-                guardrails.extend(ramp.map(|ramp| ramp.for_peer(id)));
+                guardrails.extend(self.newcomers.ramp(seen, id));
                 continue;
             }
             let not_moved = draft.not_moved.iter().filter(is_own).cloned();
@@ -189,7 +188,15 @@ impl Control {
                 guardrails.extend(self.damping.guardrail(seen, id).or_else(|| self.warm_up(seen)));
                 guardrails.extend(self.pool_guardrail(seen, id));
             }
-            guardrails.extend(not_moved.chain(self.relief.obstacles.iter().filter(is_own).cloned()));
+            guardrails.extend(
+                not_moved.chain(
+                    self.relief
+                        .obstacles
+                        .iter()
+                        .filter(|obstacle| is_own(obstacle) || obstacle.rule == GuardrailRule::Unrelieved)
+                        .cloned(),
+                ),
+            );
         }
         guardrails.extend(shown.iter().filter_map(|peer| planner::exclusion_guardrail(peer)));
         distinct(guardrails)

@@ -1,10 +1,14 @@
 //! Makes the plans that fill newcomers, in steps along their ramp.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Observation, history, newcomers::Newcomers};
+use super::{
+    Observation, history,
+    newcomers::{Newcomers, is_short},
+};
 use crate::{
     PeerId,
+    load::MEAN_SHARD_POINTS,
     rebalance::planner::{self, Goal},
     record::{Guardrail, GuardrailRule, PlanBody, PlanPurpose},
 };
@@ -41,7 +45,17 @@ impl Fills {
             return None;
         }
         let request = seen.request(Goal::Newcomers(ready.clone()), history::avoided(seen, 0));
-        let body = planner::plan(seen.mesh, seen.smoothed, &request);
+        let mut body = planner::plan(seen.mesh, seen.smoothed, &request);
+        // The average lags behind a change of load, and may show a newcomer as full too early.
+        let short: BTreeSet<PeerId> = ready.iter().filter(|peer| is_short(seen, peer)).cloned().collect();
+        if body.moves.is_empty() && body.not_moved.is_empty() && !short.is_empty() {
+            body = planner::plan(
+                seen.mesh,
+                seen.recent,
+                &seen.request(Goal::Newcomers(short), request.avoided),
+            );
+        }
+        limit_by_count(seen, &ready, &mut body);
         if body.moves.is_empty() {
             for peer in &ready {
                 let is_ramped = newcomers
@@ -86,8 +100,33 @@ impl Fills {
     }
 }
 
+/// Limits a newcomer to its ramped number of shards if it reports less than half the load that its shards suggest.
+///
+/// Its traffic or its figures lag behind the moves. By load alone, every step would fill it from zero again.
+fn limit_by_count(seen: &Observation<'_>, newcomers: &BTreeSet<PeerId>, body: &mut PlanBody) {
+    let lagging = newcomers
+        .iter()
+        .filter_map(|id| seen.recent.peer(id))
+        .filter(|peer| peer.load < peer.shards * MEAN_SHARD_POINTS / 2);
+    let slots = lagging.map(|peer| {
+        (
+            &peer.id,
+            (peer.count_share * peer.ramp / 1_000).saturating_sub(peer.shards),
+        )
+    });
+    let mut slots: BTreeMap<&PeerId, u64> = slots.collect();
+    body.moves.retain(|planned| match slots.get_mut(&planned.to) {
+        None => true,
+        Some(0) => false,
+        Some(left) => {
+            *left -= 1;
+            true
+        }
+    });
+}
+
 /// Returns true if a rule follows from the sizes and places of the shards, so that waiting does not help.
 fn is_lasting(rule: GuardrailRule) -> bool {
-    use GuardrailRule::{CountMax, Gain, HotShard, NoRoom, Region, Zone};
-    matches!(rule, CountMax | Gain | HotShard | NoRoom | Region | Zone)
+    use GuardrailRule::{CountMax, Gain, HotShard, NoRoom, Region, Selector, Zone};
+    matches!(rule, CountMax | Gain | HotShard | NoRoom | Region | Selector | Zone)
 }

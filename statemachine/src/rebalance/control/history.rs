@@ -15,6 +15,8 @@ const BACKOFF_MS: u64 = 10_000;
 const BACKOFF_DOUBLINGS_MAX: u32 = 5;
 /// Failed moves are forgotten after this time.
 const FAILURES_KEPT_MS: u64 = 3_600_000;
+/// A plan's prediction is compared with the reports for this long.
+const RELIEFS_KEPT_MS: u64 = 86_400_000;
 
 /// Returns the rest that follows an ended plan, while it lasts.
 pub(super) fn rest_after(seen: &Observation<'_>, plan: &Plan) -> Option<Guardrail> {
@@ -76,6 +78,40 @@ fn failed_targets<'a>(mesh: &'a MeshState, plan: &Plan) -> BTreeSet<&'a PeerId> 
     failed
         .filter_map(|(index, _)| Some(&mesh.plan_body(&plan.id)?.moves.get(*index as usize)?.to))
         .collect()
+}
+
+/// Finds peers whose urgent overload stayed when a plan moved shards away. Their load may not come from their shards.
+pub(super) fn unrelieved(seen: &Observation<'_>) -> Vec<Guardrail> {
+    let urgent = 100 + seen.mesh.settings().rebalance_urgent_percent;
+    let mut found = BTreeMap::new();
+    for plan in seen.mesh.plans() {
+        let is_relief = plan.purpose == PlanPurpose::Load
+            && plan.state == PlanState::Completed
+            && plan.progress().done == plan.total;
+        let is_recent = seen.elapsed_ms(plan.created_ms) < RELIEFS_KEPT_MS;
+        let Some(body) = seen.mesh.plan_body(&plan.id).filter(|_| is_relief && is_recent) else {
+            continue;
+        };
+        for (before, after) in body
+            .before
+            .iter()
+            .zip(body.after())
+            .filter(|(before, after)| after.load < before.load)
+        {
+            let percent = seen
+                .smoothed
+                .peer(&before.peer)
+                .map_or(0, |peer| u64::from(peer.percent()));
+            let predicted = u64::from(after.percent());
+            if percent >= urgent && percent > predicted.midpoint(before.percent().into()) {
+                found.insert(
+                    &before.peer,
+                    Guardrail::new(GuardrailRule::Unrelieved, percent, predicted).for_peer(&before.peer),
+                );
+            }
+        }
+    }
+    found.into_values().collect()
 }
 
 /// Returns the controller's pending plan of a purpose. There is at most one.

@@ -6,11 +6,15 @@ use super::{Observation, history, incidents::is_leaving};
 use crate::{
     PeerId,
     load::PeerLoad,
-    record::{Findings, Guardrail, Health, Newcomer, Peer, PeerStatus, PlanPurpose, PlanState, RebalanceMode},
+    record::{
+        Findings, Guardrail, GuardrailRule, Health, Newcomer, Peer, PeerStatus, PlanPurpose, PlanState, RebalanceMode,
+    },
 };
 
 /// A peer that cannot be filled for this long after its ramp is left to the plans for load.
 const FILL_WITHIN_MS: u64 = 3_600_000;
+/// The longest ramp that a proposal for load waits for.
+const SHORT_RAMP_MS: u64 = 600_000;
 
 /// A peer's ability to own shards at the previous observation.
 #[derive(Debug, Default, Clone, Copy)]
@@ -132,6 +136,8 @@ impl Newcomers {
             let Some(body) = seen.mesh.plan_body(&plan.id) else {
                 continue;
             };
+            let is_whole =
+                body.not_moved.is_empty() && u64::from(plan.total) < seen.mesh.settings().rebalance_plan_moves;
             let targets = body.moves.iter().map(|planned| &planned.to);
             let (peers, ramp_ms): (BTreeSet<&PeerId>, u64) = match (plan.purpose, plan.state) {
                 (PlanPurpose::Rollback, _) if plan.started.is_some() => {
@@ -139,16 +145,16 @@ impl Newcomers {
                 }
                 (PlanPurpose::Newcomers, PlanState::Cancelled | PlanState::Rejected) => (targets.collect(), 0),
                 // Going by reports instead would fill a peer without end if its figures do not follow its shards.
-                (PlanPurpose::Newcomers, PlanState::Completed)
-                    if plan.progress().done == plan.total && body.not_moved.is_empty() =>
-                {
+                (PlanPurpose::Newcomers, PlanState::Completed) if is_whole && plan.progress().done == plan.total => {
                     (targets.collect(), ramp_ms)
                 }
                 _ => continue,
             };
             self.arrivals.retain(|id, arrival| {
+                let fell_short =
+                    (plan.purpose, plan.state) == (PlanPurpose::Newcomers, PlanState::Completed) && is_short(seen, id);
                 let is_in_ramp = ramp_ms > 0 && plan.created_ms < arrival.ramp_since_ms + ramp_ms;
-                !peers.contains(id) || plan.created_ms < arrival.at_ms || is_in_ramp
+                !peers.contains(id) || plan.created_ms < arrival.at_ms || is_in_ramp || fell_short
             });
         }
     }
@@ -160,6 +166,24 @@ impl Newcomers {
     /// Returns the mesh time at which a newcomer's ramp began; none for any other peer.
     pub fn ramp_since_ms(&self, peer: &PeerId) -> Option<u64> {
         self.arrivals.get(peer).map(|arrival| arrival.ramp_since_ms)
+    }
+
+    /// Returns the guardrail of a newcomer's ramp, while it lasts.
+    pub fn ramp(&self, seen: &Observation<'_>, peer: &PeerId) -> Option<Guardrail> {
+        let ramp = seen.wait(
+            GuardrailRule::Ramp,
+            self.ramp_since_ms(peer)?,
+            seen.mesh.settings().rebalance_ramp_ms,
+        )?;
+        Some(ramp.for_peer(peer))
+    }
+
+    /// Returns a running ramp of a pool, if ramps are short enough to wait for.
+    pub fn short_ramp(&self, seen: &Observation<'_>, pool: usize) -> Option<Guardrail> {
+        let mut peers = self.peers().filter(|peer| seen.pool_of(peer) == Some(pool));
+        peers
+            .find_map(|peer| self.ramp(seen, peer))
+            .filter(|ramp| ramp.limit <= SHORT_RAMP_MS)
     }
 
     pub fn contains(&self, peer: &PeerId) -> bool {
@@ -196,6 +220,14 @@ pub(super) fn percent_filled(peer: &PeerLoad) -> u32 {
     .percent()
 }
 
+/// Returns true if both its latest report and its number of shards put a peer below its band, whatever the average is.
+pub(super) fn is_short(seen: &Observation<'_>, peer: &PeerId) -> bool {
+    let least = 100 - seen.mesh.settings().rebalance_band_percent;
+    seen.recent
+        .peer(peer)
+        .is_some_and(|peer| u64::from(percent_filled(peer)) < least && peer.shards * 100 < peer.count_share * least)
+}
+
 /// Returns the start of a new ramp. A proposed fill skips the ramp, so that an operator approves one plan and not six.
 fn ramp_start_ms(seen: &Observation<'_>) -> u64 {
     match mode(seen) {
@@ -207,7 +239,8 @@ fn ramp_start_ms(seen: &Observation<'_>) -> u64 {
 /// Returns true if a newcomer has its share, or if further fills would be in vain.
 fn is_finished(seen: &Observation<'_>, peer: &PeerLoad, arrival: Arrival) -> bool {
     let is_overdue = seen.elapsed_ms(arrival.ramp_since_ms) >= seen.mesh.settings().rebalance_ramp_ms + FILL_WITHIN_MS;
-    peer.load >= peer.full_share || (is_overdue && history::proposal(seen.mesh, PlanPurpose::Newcomers).is_none())
+    (peer.load >= peer.full_share && !is_short(seen, &peer.id))
+        || (is_overdue && history::proposal(seen.mesh, PlanPurpose::Newcomers).is_none())
 }
 
 /// The shard counts of a pool's sharing peers.

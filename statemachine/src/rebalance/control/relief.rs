@@ -6,7 +6,7 @@ use super::{Observation, damping::Damping, history};
 use crate::{
     PeerId,
     rebalance::planner::{self, Goal},
-    record::{Guardrail, GuardrailRule, PlanBody, PlanPurpose, RebalanceMode},
+    record::{Guardrail, GuardrailRule, MoveReason, PlanBody, PlanPurpose, RebalanceMode},
 };
 
 /// The shortest time between two runs of the planner.
@@ -47,7 +47,8 @@ impl Relief {
             seen,
             seen.mesh.settings().rebalance_rest_ms.max(history::REST_AFTER_STOP_MS),
         );
-        let body = planner::plan(seen.mesh, seen.smoothed, &seen.request(Goal::Due(ready), avoided));
+        let mut body = planner::plan(seen.mesh, seen.smoothed, &seen.request(Goal::Due(ready), avoided));
+        contain_unrelieved(seen, damping, &mut body);
         self.next_attempt_ms = seen.now_ms() + RETRY_MS;
         if body.moves.is_empty() {
             (self.draining_since_ms, self.obstacles) = (None, body.not_moved);
@@ -69,6 +70,30 @@ impl Relief {
         let first = peers.next()?;
         let moves = 1 + peers.filter(|peer| *peer == first).count();
         Some(Guardrail::new(GuardrailRule::MovesSettling, moves as u64, 0).for_peer(first))
+    }
+}
+
+/// Ends a pool's moves at the first one that relieves no overloaded peer, if the pool has an unrelieved peer.
+///
+/// Such moves make room for load that may never arrive. One peer with wrong figures would unbalance all others.
+fn contain_unrelieved(seen: &Observation<'_>, damping: &Damping, body: &mut PlanBody) {
+    let overloaded: BTreeSet<&PeerId> = damping
+        .due()
+        .filter(|(_, timers)| timers.percent > 100)
+        .map(|(peer, _)| peer)
+        .collect();
+    for guardrail in history::unrelieved(seen) {
+        let pool = guardrail.peer.as_ref().and_then(|peer| seen.pool_of(peer));
+        let mut is_cut = false;
+        body.moves.retain(|planned| {
+            let is_in_pool = seen.pool_of(&planned.from) == pool;
+            is_cut |= is_in_pool && planned.reason != MoveReason::SwapBack && !overloaded.contains(&planned.from);
+            !(is_in_pool && is_cut)
+        });
+        if is_cut {
+            body.not_moved.insert(0, guardrail);
+            body.not_moved.truncate(PlanBody::NOT_MOVED_MAX);
+        }
     }
 }
 

@@ -103,9 +103,12 @@ impl Control {
         let action = if seen.mesh.executing_plan().is_some() {
             self.relief.draining_since_ms = None;
             execution::advance(seen, &self.incidents, &self.latencies).map(Command::from)
+        } else if stored.findings.newcomers != self.newcomers.records() {
+            // The loads take the ramps from the record, so it has to list the newcomers before any plan is made.
+            None
         } else {
             self.decide_proposal(seen)
-                .or_else(|| self.fill(seen, stored))
+                .or_else(|| self.fill(seen))
                 .or_else(|| self.relieve(seen))
         };
         let (state, findings) = (self.state(seen, stored), self.findings(seen));
@@ -177,11 +180,7 @@ impl Control {
             })
     }
 
-    fn fill(&mut self, seen: &Observation<'_>, stored: &Rebalancer) -> Option<Command> {
-        // The loads take the ramps from the record, so it has to list the newcomers first.
-        if stored.findings.newcomers != self.newcomers.records() {
-            return None;
-        }
+    fn fill(&mut self, seen: &Observation<'_>) -> Option<Command> {
         let ready = self
             .newcomers
             .peers()
@@ -228,7 +227,15 @@ impl Control {
     /// Returns the rule that keeps the controller from planning for load in a peer's pool.
     pub(super) fn pool_guardrail(&self, seen: &Observation<'_>, peer: &PeerId) -> Option<Guardrail> {
         let pool = seen.pool_of(peer)?;
-        self.throttle(pool).or_else(|| self.incidents.rest(seen, pool))
+        // Each step of a fill would make a proposal stale before an operator has read it.
+        let ramp = || {
+            self.newcomers
+                .short_ramp(seen, pool)
+                .filter(|_| relief::mode(seen) == RebalanceMode::Propose)
+        };
+        self.throttle(pool)
+            .or_else(|| self.incidents.rest(seen, pool))
+            .or_else(ramp)
     }
 
     /// Returns the rule that keeps the controller from planning a newcomer's next fill.
@@ -255,12 +262,11 @@ impl Control {
             (PlanPurpose::Newcomers, RebalancerState::Completed) => is_filling,
             _ => history::rest_after(seen, plan).is_some(),
         });
-        let mut outside = self.damping.outside();
         if self.relief.draining_since_ms.is_some() {
             RebalancerState::Draining
         } else if shows_result {
             stored.state
-        } else if is_filling || outside.any(|(_, timers)| timers.beyond_since_ms.or(timers.due_since_ms).is_some()) {
+        } else if is_filling || self.damping.is_investigating(seen) {
             RebalancerState::Investigating
         } else {
             RebalancerState::Steady
@@ -304,6 +310,13 @@ impl Control {
         let is_current =
             |obstacle: &&Guardrail| obstacle.peer.as_ref().is_some_and(|peer| self.newcomers.contains(peer));
         guardrails.extend(self.fills.obstacles.iter().filter(is_current).cloned());
+        // A hold time would promise a plan that never comes.
+        if relief::mode(seen) == RebalanceMode::Off {
+            let waits = self.damping.is_investigating(seen)
+                && self.damping.outside().any(|(peer, _)| !self.newcomers.contains(peer));
+            guardrails.extend(waits.then(|| Guardrail::new(GuardrailRule::ModeOff, 0, 0)));
+            return guardrails;
+        }
         let holding = self
             .damping
             .outside()

@@ -1,0 +1,152 @@
+//! Incidents, drains and rising latency throttle plans.
+
+use meshkit_statemachine::{
+    DrainPeer, Hold, HoldShard,
+    presence::Condition,
+    record::{GuardrailRule, Health, PlanEnd, RebalancerState::*},
+};
+
+use super::simulation::*;
+use crate::world::peer_id;
+
+/// Starts a plan that moves shards from peer 0 to all others, one at a time, for more than a minute.
+fn executing() -> Simulation {
+    let mut sim = Simulation::new(6, 480, &[("limits.moves_per_peer", 1), ("rebalance.mode", OFF)]);
+    sim.heat(0, usize::MAX, 400);
+    sim.tick();
+    assert!(sim.start_plan().moves.len() > 40);
+    sim.run(4 * SECOND);
+    sim
+}
+
+#[track_caller]
+fn assert_throttled(sim: &mut Simulation, within_ms: u64, rule: GuardrailRule, for_ms: u64) {
+    sim.until(within_ms, |sim| sim.throttle() == Some(rule));
+    let begun = sim.plan().execution.cursor;
+    sim.run(for_ms);
+    assert_eq!((sim.plan().execution.cursor, sim.rules()), (begun, vec![rule]));
+}
+
+#[test]
+fn doubled_latency_of_a_target_stops_new_moves_within_10_seconds() {
+    for latency_us in [20_000, 500_000] {
+        let mut sim = executing();
+        sim.peer(3).latency_us = latency_us;
+        assert_throttled(&mut sim, 10 * SECOND, GuardrailRule::LatencyRise, 30 * SECOND);
+        let throttle = sim.plan().throttled.unwrap();
+        assert_eq!(
+            (throttle.peer, throttle.measured, throttle.limit),
+            (Some(peer_id(3)), latency_us, 20_000)
+        );
+        sim.elect();
+        assert_throttled(&mut sim, 0, GuardrailRule::LatencyRise, 30 * SECOND);
+        sim.peer(3).latency_us = 11_000;
+        sim.until_state(3 * MINUTE, Completed);
+        assert_eq!(sim.plan().progress().done, sim.plan().total);
+    }
+}
+
+#[test]
+fn latency_of_a_source_that_stays_doubled_fails_the_plan() {
+    let mut sim = executing();
+    sim.peer(0).latency_us = 20_000;
+    assert_throttled(&mut sim, 40 * SECOND, GuardrailRule::LatencyRise, MINUTE);
+    sim.until_state(10 * MINUTE, Failed);
+    assert!(matches!(sim.plan().end, Some(PlanEnd::HealthWorsened(_))));
+    assert_eq!(sim.until_state(HOUR, Investigating), 10 * MINUTE);
+}
+
+#[test]
+fn latency_that_was_high_before_the_plan_does_not_throttle_it() {
+    let mut sim = Simulation::new(6, 480, &[("limits.moves_per_peer", 1)]);
+    sim.heat(0, usize::MAX, 400);
+    sim.peer(0).latency_us = 30_000;
+    sim.tick();
+    sim.start_plan();
+    assert!(sim.until_state(4 * MINUTE, Completed) > MINUTE);
+}
+
+#[test]
+fn newcomer_may_slow_down_to_the_level_of_its_pool_but_not_beyond() {
+    let mut sim = Simulation::new(5, 360, &[]);
+    sim.join(5);
+    sim.peer(5).latency_us = 100;
+    sim.until(MINUTE, |sim| sim.owned(5) > 0);
+    sim.peer(5).latency_us = 10_000;
+    sim.until(MINUTE, |sim| sim.percent(5) > 40);
+    sim.peer(5).latency_us = 20_000;
+    sim.run(2 * MINUTE);
+    assert!(
+        sim.percent(5) < 70 && sim.rules().contains(&GuardrailRule::LatencyRise),
+        "{:?}",
+        sim.findings()
+    );
+    sim.peer(5).latency_us = 10_000;
+    sim.until(MINUTE, |sim| sim.percent(5) >= 90);
+}
+
+#[test]
+fn plan_waits_for_a_suspect_peer_and_then_for_its_repair() {
+    let mut sim = executing();
+    sim.peer(4).is_silent = true;
+    assert_throttled(&mut sim, 6 * SECOND, GuardrailRule::Suspect, 5 * SECOND);
+    assert_throttled(&mut sim, 20 * SECOND, GuardrailRule::Unowned, 30 * SECOND);
+    sim.until_state(5 * MINUTE, Completed);
+    assert_eq!(sim.owned(4), 0);
+}
+
+#[test]
+fn mass_silence_throttles_until_the_peers_are_heard() {
+    let mut sim = executing();
+    (3..6).for_each(|peer| sim.peer(peer).is_silent = true);
+    assert_throttled(&mut sim, 6 * SECOND, GuardrailRule::MassSilence, 20 * SECOND);
+    (3..6).for_each(|peer| sim.peer(peer).is_silent = false);
+    sim.until_state(3 * MINUTE, Completed);
+}
+
+#[test]
+fn drain_goes_first_and_its_peer_receives_nothing() {
+    let mut sim = executing();
+    // A paused shard never leaves. It must not block the plan.
+    let id = sim.mesh().owned_by(&peer_id(2)).last().unwrap().clone();
+    sim.operate(DrainPeer { id: peer_id(2) });
+    sim.operate(HoldShard { id, hold: Hold::Pause });
+    assert_throttled(&mut sim, SECOND, GuardrailRule::RepairFirst, MINUTE);
+    sim.until_state(6 * MINUTE, Completed);
+    assert_eq!(sim.owned(2), 1);
+}
+
+#[test]
+fn moves_to_a_peer_that_turns_busy_are_skipped() {
+    let mut sim = executing();
+    let seats = sim.mesh().seats(&peer_id(2));
+    sim.peer(2).condition = Condition::Busy;
+    sim.until_state(3 * MINUTE, Completed);
+    assert!(sim.owned(2) == seats && sim.plan().progress().skipped > 0);
+}
+
+#[test]
+fn suspect_peer_without_shards_is_no_incident() {
+    let mut sim = executing();
+    sim.join(6);
+    sim.run(3 * SECOND);
+    sim.peer(6).is_silent = true;
+    sim.run(8 * SECOND);
+    assert_eq!(
+        (sim.mesh().peer(&peer_id(6)).unwrap().health, sim.throttle()),
+        (Health::Suspect, None)
+    );
+}
+
+#[test]
+fn incident_rest_delays_the_plan_across_a_change_of_leader() {
+    let mut sim = Simulation::new(6, 120, &[("rebalance.mode", AUTO), ("rebalance.hold", 30 * SECOND)]);
+    sim.heat(0, 20, 200);
+    sim.peer(4).is_silent = true;
+    sim.run(8 * SECOND);
+    sim.peer(4).is_silent = false;
+    sim.run(2 * MINUTE);
+    assert_eq!(sim.rules(), [GuardrailRule::IncidentRest]);
+    sim.elect();
+    assert!(sim.until_state(3 * MINUTE + 5 * SECOND, Executing) >= 3 * MINUTE);
+}

@@ -1,0 +1,9 @@
+//! The rebalancer's controller in simulated time, with the real apply, presence, estimator, reconcile and planner.
+
+mod damping;
+mod explain;
+mod incidents;
+mod leaders;
+mod newcomers;
+mod proposals;
+mod simulation;
