@@ -5,7 +5,7 @@ use std::{future::Future, sync::Arc, time::Duration};
 use futures::future::join_all;
 use raft::{Error, Handle, Threads, env::Clock};
 use statemachine::{Command, Conditions, Origin, Request};
-use tokio::time::Instant;
+use tokio::{sync::Notify, time::Instant};
 
 /// How long one proposal of a loop may take.
 pub(crate) const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -26,6 +26,11 @@ pub(crate) trait Controller: Send + 'static {
 
     /// How long it sleeps at the most while nothing changes.
     fn period(&self) -> Duration;
+
+    /// Returns a signal that wakes the loop for an event that changes no replicated state.
+    fn signal(&self) -> Option<Arc<Notify>> {
+        None
+    }
 
     /// Looks at the state and does what is to be done. Safe to repeat, and to drop at any await.
     fn pass(&mut self, node: &Node) -> impl Future<Output = Result<Pass, Error>> + Send;

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use raft::{Handle, env::Clock};
-use statemachine::{InitMesh, cluster::NodeFacts};
+use statemachine::{InitMesh, cluster::NodeFacts, load::Scorers};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -17,9 +17,11 @@ use crate::{
     describe::Describe,
     drain::Drain,
     keys::Keys,
+    loads::LoadTracker,
     namespaces::Namespaces,
     ports::Signer,
     presence::{Hearing, Presence},
+    rebalancer::{Rebalancer, RebalancerHandle},
     refusals::RefusalLog,
     retention::Retention,
     shards::Shards,
@@ -49,6 +51,8 @@ pub struct Config {
     pub signer: Arc<dyn Signer>,
     /// Where plans are worked out.
     pub threads: raft::Threads,
+    /// The scorers that turn heartbeats into load.
+    pub scorers: Scorers,
     /// The node's clocks.
     pub clock: Arc<dyn Clock>,
     /// Refusals that wait to be committed.
@@ -77,10 +81,11 @@ pub struct Running {
 }
 
 /// What loops know that others may look at.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 struct Senses {
     sight: Sight,
     hearing: Hearing,
+    rebalancer: RebalancerHandle,
 }
 
 impl Running {
@@ -100,6 +105,12 @@ impl Running {
     #[must_use]
     pub fn hearing(&self) -> Hearing {
         self.senses.hearing.clone()
+    }
+
+    /// Returns access to the rebalancer and its load estimates.
+    #[must_use]
+    pub fn rebalancer(&self) -> RebalancerHandle {
+        self.senses.rebalancer.clone()
     }
 
     /// Stops the loops and waits for them, at most as long as one proposal may take.
@@ -140,7 +151,18 @@ pub fn start(handle: Handle, config: Config) -> Running {
         handle,
         clock: config.clock.clone(),
     };
-    let senses = Senses::default();
+    let hearing = Hearing::default();
+    let tracker = LoadTracker::new(
+        node.handle.clone(),
+        hearing.clone(),
+        config.scorers.clone(),
+        config.threads,
+    );
+    let senses = Senses {
+        sight: Sight::default(),
+        hearing,
+        rebalancer: RebalancerHandle::new(node.clone(), config.threads, tracker),
+    };
     let driver = tokio::spawn(drive(node, config, board.clone(), senses.clone(), stop.clone()));
     Running {
         stop,
@@ -206,14 +228,17 @@ async fn lead(
     loops.spawn(run(checkup, node.clone(), board.clone(), term.clone()));
     let presence = Presence::new(senses.hearing.clone());
     loops.spawn(run(presence, node.clone(), board.clone(), term.clone()));
-    let namespaces = Namespaces::new(config.threads);
+    let tracker = senses.rebalancer.tracker();
+    let namespaces = Namespaces::new(config.threads, tracker.clone());
     loops.spawn(run(namespaces, node.clone(), board.clone(), term.clone()));
     loops.spawn(run(
-        Shards::new(config.threads),
+        Shards::new(config.threads, tracker.clone()),
         node.clone(),
         board.clone(),
         term.clone(),
     ));
+    let rebalancer = Rebalancer::new(senses.rebalancer.clone());
+    loops.spawn(run(rebalancer, node.clone(), board.clone(), term.clone()));
     loops.spawn(run(Retention::new(), node.clone(), board.clone(), term.clone()));
     loops.spawn(run(Approvals::new(), node.clone(), board.clone(), term.clone()));
     let checkpoint = Checkpoint::new(config.checkpoints, config.signer.clone());
@@ -236,6 +261,7 @@ async fn lead(
 async fn run<C: Controller>(mut controller: C, node: Node, board: Board, stop: CancellationToken) {
     let name = controller.name();
     board.update(name, |status| status.running = true);
+    let signal = controller.signal().unwrap_or_default();
     let mut views = node.handle.watch_applied();
     loop {
         views.borrow_and_update();
@@ -256,6 +282,10 @@ async fn run<C: Controller>(mut controller: C, node: Node, board: Board, stop: C
             status.passes += 1;
             status.error = passed.err().map(|error| error.to_string());
         });
+        let signalled = async {
+            signal.notified().await;
+            tokio::time::sleep(PASS_GAP).await;
+        };
         let woken = async {
             tokio::time::sleep(PASS_GAP).await;
             // A failure is not repeated at the pace of other writes.
@@ -266,6 +296,7 @@ async fn run<C: Controller>(mut controller: C, node: Node, board: Board, stop: C
         tokio::select! {
             () = stop.cancelled() => break,
             () = woken => {}
+            () = signalled, if !failed => {}
             () = tokio::time::sleep(sleep) => {}
         }
     }

@@ -15,9 +15,11 @@ mod describe;
 mod drain;
 mod driver;
 mod keys;
+mod loads;
 mod namespaces;
 mod ports;
 mod presence;
+mod rebalancer;
 mod refusals;
 mod retention;
 mod shards;
@@ -29,7 +31,9 @@ pub use self::{
     checkpoint::Schedule as CheckpointSchedule,
     checkup::Seen,
     driver::{Config, LoopStatus, Running, start},
+    loads::{CurrentLoads, LoadTracker},
     ports::{Signed, Signer, SignerError},
     presence::{Answer as BeatAnswer, Hearing},
+    rebalancer::RebalancerHandle,
     refusals::RefusalLog,
 };

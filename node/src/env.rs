@@ -14,6 +14,7 @@ use raft::env::{Clock, Dial, Listen};
 use rand::RngCore;
 use statemachine::NodeId;
 use statemachine::cluster::Incarnation;
+use statemachine::load::Scorers;
 
 use crate::audit_log;
 use crate::disk::Disk;
@@ -38,6 +39,8 @@ pub struct Env {
     pub rng: Box<dyn RngCore + Send>,
     /// Where what blocks is run.
     pub threads: Threads,
+    /// The scorers that turn heartbeats into load while this node leads.
+    pub scorers: Scorers,
     /// Signs with the node's key.
     pub signer: Arc<dyn Signer>,
     /// Knows who callers are; whoever fills this in may replace its rules while the node runs.

@@ -17,9 +17,12 @@ pub mod directory;
 pub mod disk;
 mod env;
 pub mod exit;
+mod facts;
 mod latency;
+mod load_pattern;
 mod logs;
 mod presence;
+mod rebalancer;
 pub mod run;
 pub mod tls;
 #[cfg(feature = "rocksdb")]
@@ -61,4 +64,5 @@ pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 pub use config::Config;
 pub use env::Env;
 pub use exit::{Exit, Failure};
+pub use load_pattern::LoadPattern;
 pub use run::{Node, run};

@@ -9,6 +9,7 @@ use api_server::ports::{Alarm, CertificateExpiry, QuicListen};
 use raft::env::{Clock, Listen};
 use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng};
+use statemachine::load::Scorers;
 use statemachine::{ClusterId, MeshId};
 
 use crate::audit_log;
@@ -33,7 +34,13 @@ const EXPIRES_SOON: Duration = Duration::from_secs(30 * 86_400);
 ///
 /// # Errors
 /// Why it could not start, or had to stop.
-pub async fn run(file: &Path, config: Config, levels: Levels, joining: Option<Joining>) -> Result<(), Failure> {
+pub async fn run(
+    file: &Path,
+    config: Config,
+    levels: Levels,
+    joining: Option<Joining>,
+    scorers: Scorers,
+) -> Result<(), Failure> {
     let mut stop = signals::Stop::listen()?;
     let signal = signals::Reload::listen()?;
 
@@ -77,6 +84,7 @@ pub async fn run(file: &Path, config: Config, levels: Levels, joining: Option<Jo
         clock: Arc::new(SystemClock::new()),
         rng: Box::new(rng),
         threads: raft::Threads::Own,
+        scorers,
         signer: certificates.clone(),
         auth: auth.clone(),
         alarms: Arc::new(move || certificate_alarm(alarming.not_after())),

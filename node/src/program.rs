@@ -8,6 +8,7 @@ use std::time::Duration;
 use api_input::standard;
 use rustix::fs::Mode;
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal, umask};
+use statemachine::load::Scorers;
 
 use crate::args::{Args, Command, ConfigCommand};
 use crate::config::{Config, print};
@@ -20,7 +21,12 @@ use crate::{certs, dev, logs, production, recover, restore, tls};
 
 /// Does what the command line says. Everything that goes wrong is printed here, and nowhere else.
 pub fn run(args: Args) -> Exit {
-    match dispatch(args) {
+    run_with(args, Scorers::default())
+}
+
+/// Runs the program like [`run`], with scorers of the caller's choice.
+pub fn run_with(args: Args, scorers: Scorers) -> Exit {
+    match dispatch(args, scorers) {
         Ok(exit) => exit,
         Err(failure) => {
             eprintln!("meshkit-node: {}", failure.message.trim_end());
@@ -29,14 +35,14 @@ pub fn run(args: Args) -> Exit {
     }
 }
 
-fn dispatch(args: Args) -> Result<Exit, Failure> {
+fn dispatch(args: Args, scorers: Scorers) -> Result<Exit, Failure> {
     if let Some(parent) = args.die_with_parent {
         die_with(parent)?;
     }
     tls::install_provider();
     match (args.command, args.config) {
         (None, Some(file)) if args.check_config => check(&file)?,
-        (None, Some(file)) => return node(&file, None),
+        (None, Some(file)) => return node(&file, None, scorers),
         (None, None) => {
             return Err(Failure::new(
                 Exit::Config,
@@ -44,7 +50,7 @@ fn dispatch(args: Args) -> Result<Exit, Failure> {
             ));
         }
         (Some(Command::Init { config }), _) => init(&config)?,
-        (Some(Command::Join { config, token_file }), _) => return node(&config, Some(&token_file)),
+        (Some(Command::Join { config, token_file }), _) => return node(&config, Some(&token_file), scorers),
         (Some(Command::Restore(options)), _) => {
             let config = founder(&options.config)?;
             write_for_ourselves();
@@ -154,7 +160,7 @@ fn write_for_ourselves() {
 }
 
 /// `--config` and `join`: the node itself. Once it logs, its end is logged too, and not printed beside.
-fn node(file: &Path, token: Option<&Path>) -> Result<Exit, Failure> {
+fn node(file: &Path, token: Option<&Path>, scorers: Scorers) -> Result<Exit, Failure> {
     let config = load(file)?;
     let joining = token.map(|token| Joining::read(&config, token)).transpose()?;
     write_for_ourselves();
@@ -167,7 +173,7 @@ fn node(file: &Path, token: Option<&Path>) -> Result<Exit, Failure> {
     let traces = Traces::start(&config).map_err(|why| Failure::new(Exit::Config, why))?;
     let levels = logs::start(&config.log, traces.as_ref()).map_err(|why| Failure::new(Exit::Failed, why))?;
     drop(entered);
-    let ended = runtime.block_on(production::run(file, config, levels, joining));
+    let ended = runtime.block_on(production::run(file, config, levels, joining, scorers));
     if let Some(traces) = traces {
         traces.stop();
     }

@@ -7,12 +7,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use api_server::ports::{Alarm, CertificateExpiry, Inspect, NodeFacts, Pause, Refusals};
+use api_server::ports::Refusals;
 use api_server::{Parts, Server};
 use controllers::RefusalLog;
 use raft::{Endpoint, Fatal, Handle, Identity};
 use rand::RngCore;
-use statemachine::cluster::AlarmKind;
 use statemachine::record::Overrides;
 use statemachine::{ClusterId, FEATURE_LEVEL, InitMesh, MeshId, NodeId, Refusal, TimelineId};
 use tokio::task::JoinHandle;
@@ -21,13 +20,15 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::audit_log;
+use crate::config::Config;
 use crate::config::check::host_and_port;
-use crate::config::{Config, sections};
 use crate::disk;
 use crate::env::Env;
 use crate::exit::{Exit, Failure};
+use crate::facts::Facts;
 use crate::latency;
 use crate::presence::Presence;
+use crate::rebalancer::{self, RebalancerPort};
 use crate::vitals::Vitals;
 
 /// How long founding a cluster may take: it is one entry in this node's own log.
@@ -77,7 +78,7 @@ pub struct Node {
     api: Server,
     server: JoinHandle<()>,
     waiting: JoinHandle<()>,
-    _watching: [AbortOnDropHandle<()>; 2],
+    _watching: [AbortOnDropHandle<()>; 3],
     _audit_log: Option<audit_log::Running>,
     api_stop: CancellationToken,
 }
@@ -98,6 +99,7 @@ impl Node {
             clock,
             mut rng,
             threads,
+            scorers,
             signer,
             auth,
             alarms,
@@ -166,6 +168,7 @@ impl Node {
                 drain_settle: Duration::from_millis(config.mesh.drain_settle_ms),
                 signer,
                 threads,
+                scorers,
                 clock: clock.clone(),
                 refusals: refusals.clone(),
             },
@@ -195,6 +198,7 @@ impl Node {
             hearing: loops.hearing(),
         };
         vitals.register(&mut registry.lock());
+        let counting = rebalancer::metrics::start(handle.clone(), loops.rebalancer(), &mut registry.lock());
         let parts = Parts {
             cluster: identity.cluster,
             handle: handle.clone(),
@@ -204,6 +208,7 @@ impl Node {
             refusals: Arc::new(refusals),
             facts: facts.clone(),
             presence: Arc::new(Presence(loops.hearing())),
+            rebalancer: Arc::new(RebalancerPort(loops.rebalancer())),
             registry: registry.clone(),
             threads,
             config: api_server::Config {
@@ -232,7 +237,7 @@ impl Node {
             api,
             server,
             waiting,
-            _watching: [watching, measuring],
+            _watching: [watching, measuring, counting],
             _audit_log: audit_log,
             api_stop,
         })
@@ -414,84 +419,5 @@ impl Refusals for RefusalSink {
             files.note(refusal.clone());
         }
         self.trail.note(refusal);
-    }
-}
-
-/// What only the node itself knows of itself.
-struct Facts {
-    handle: Handle,
-    stopping: AtomicBool,
-    alarms: Arc<dyn Fn() -> Vec<Alarm> + Send + Sync>,
-    certificate_expiry: Arc<dyn Fn() -> Option<CertificateExpiry> + Send + Sync>,
-    authorities: Arc<dyn Fn() -> Vec<String> + Send + Sync>,
-    inspect: Option<Arc<dyn Inspect>>,
-    raft: sections::Raft,
-}
-
-impl Facts {
-    /// What was measured and the mark that it is below, where the disk is nearly full.
-    fn no_space(&self) -> Option<(String, String)> {
-        let disk = self.handle.health().disk().filter(|disk| disk.short)?;
-        Some((
-            format!("{} bytes free", disk.free_bytes),
-            format!("{} bytes", disk.mark_bytes),
-        ))
-    }
-}
-
-impl NodeFacts for Facts {
-    fn version(&self) -> String {
-        crate::VERSION.to_owned()
-    }
-
-    fn alarms(&self) -> Vec<Alarm> {
-        let mut alarms = (self.alarms)();
-        let health = self.handle.health();
-        let named = |name: AlarmKind, detail| Alarm {
-            name: name.word().to_owned(),
-            detail,
-        };
-        alarms.extend(health.corrupt().map(|detail| named(AlarmKind::Corrupt, detail)));
-        // Only the leader compares; what it found is of no meaning once it does not lead.
-        let divided = health.divided().filter(|_| self.handle.status().is_leader());
-        alarms.extend(divided.map(|detail| named(AlarmKind::Corrupt, format!("mutations are refused: {detail}"))));
-        alarms.extend(self.no_space().map(|(measured, limit)| {
-            let detail = format!("{measured}, the mark is {limit}");
-            named(AlarmKind::NoSpace, detail)
-        }));
-        alarms
-    }
-
-    fn serves(&self) -> Result<(), String> {
-        self.handle.corrupt().map_or(Ok(()), Err)
-    }
-
-    fn nearest_certificate_expiry(&self) -> Option<CertificateExpiry> {
-        (self.certificate_expiry)()
-    }
-
-    fn warnings(&self) -> Vec<String> {
-        latency::too_short(&self.raft, self.handle.status().round_trip)
-    }
-
-    fn authorities(&self) -> Vec<String> {
-        (self.authorities)()
-    }
-
-    fn inspect(&self) -> Option<Arc<dyn Inspect>> {
-        self.inspect.clone()
-    }
-
-    fn accepts_mutations(&self) -> Result<(), Pause> {
-        if self.stopping.load(Ordering::Relaxed) {
-            return Err(Pause::Stopping);
-        }
-        if let Some((measured, limit)) = self.no_space() {
-            return Err(Pause::NoSpace { measured, limit });
-        }
-        match self.handle.health().divided() {
-            Some(detail) => Err(Pause::Divided { detail }),
-            None => Ok(()),
-        }
     }
 }

@@ -268,7 +268,8 @@ fn mesh(mesh: &MeshState, census: &Census, encoder: &mut DescriptorEncoder<'_>) 
     gauge(encoder, "meshkit_shards_owned_by_silent", help, census.shards_of_silent)
 }
 
-fn gauge(encoder: &mut DescriptorEncoder<'_>, name: &str, help: &str, value: u64) -> fmt::Result {
+/// Encodes a gauge without labels.
+pub fn gauge(encoder: &mut DescriptorEncoder<'_>, name: &str, help: &str, value: u64) -> fmt::Result {
     let metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
     ConstGauge::new(signed(value)).encode(metric)
 }

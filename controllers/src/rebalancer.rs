@@ -1,0 +1,293 @@
+//! The rebalancer's loop on the leader, and the API's access to it. All decisions are made by [`Control`].
+
+use std::{sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use raft::{Error, Threads};
+use statemachine::{
+    Command, Conditions, MeshState, NamespaceId, Outcome, PeerId, Rejection, Request, Stamp,
+    rebalance::control::{self, Control, Explanation, Imbalance, Observation},
+    record::{Findings, PlanBody, PlanPurpose, RebalancerState},
+};
+use tokio::time::Instant;
+
+use crate::{
+    controller::{Controller, Node, Pace, Pass},
+    loads::{CurrentLoads, LoadTracker},
+};
+
+/// The loop's name; its commands have the actor `system:rebalancer`.
+const NAME: &str = "rebalancer";
+/// The time between two steps while no plan makes progress.
+const STEP_EVERY: Duration = Duration::from_secs(1);
+/// The longest time that a plan by hand waits for a new leader to hear all peers.
+const HEARD_WITHIN: Duration = Duration::from_secs(3);
+const HEARD_POLL: Duration = Duration::from_millis(200);
+
+/// The soft state of one leadership.
+#[derive(Default)]
+struct TermState {
+    /// Locked only inside [`Node::compute`], because a step may run the planner.
+    control: Mutex<Option<Control>>,
+    imbalance: Mutex<Imbalance>,
+}
+
+/// Admits one run of the planner at a time, for at most a quarter of the time.
+type PlannerQueue = Arc<tokio::sync::Mutex<Pace>>;
+
+/// Access to the rebalancer while this node leads. Clones share it.
+#[derive(Clone)]
+pub struct RebalancerHandle {
+    node: Node,
+    threads: Threads,
+    tracker: LoadTracker,
+    term: Arc<Mutex<Arc<TermState>>>,
+    /// Plans and explanations queue apart, so that readers cannot delay an operator.
+    drafts: PlannerQueue,
+    explanations: PlannerQueue,
+}
+
+impl RebalancerHandle {
+    pub(crate) fn new(node: Node, threads: Threads, tracker: LoadTracker) -> Self {
+        let queue = || Arc::new(tokio::sync::Mutex::new(Pace::new()));
+        Self {
+            node,
+            threads,
+            tracker,
+            term: Arc::default(),
+            drafts: queue(),
+            explanations: queue(),
+        }
+    }
+
+    /// Makes a plan from the latest reports, without storing it.
+    ///
+    /// # Errors
+    /// This node does not lead, has not heard all peers yet, or cannot plan before the deadline.
+    pub async fn draft(
+        &self,
+        namespace: Option<NamespaceId>,
+        deadline: Instant,
+    ) -> Result<Result<PlanBody, Rejection>, Error> {
+        let draft = async {
+            self.wait_until_heard(namespace.as_ref()).await?;
+            self.queued(&self.drafts, move |seen| control::draft(seen, namespace))
+                .await
+        };
+        before(deadline, draft).await
+    }
+
+    /// Explains why the shards of one peer, or of all peers, move or stay.
+    ///
+    /// # Errors
+    /// This node does not lead, or cannot plan before the deadline.
+    pub async fn explain(&self, peer: Option<PeerId>, deadline: Instant) -> Result<Explanation, Error> {
+        let term = self.term();
+        let explain = self.queued(&self.explanations, move |seen| {
+            let control = term.control.lock().clone();
+            control
+                .unwrap_or_else(|| Control::resume(seen))
+                .explain(seen, peer.as_ref())
+        });
+        before(deadline, explain).await
+    }
+
+    /// Returns the figures of the last step; zeros on a follower.
+    #[must_use]
+    pub fn imbalance(&self) -> Imbalance {
+        *self.term().imbalance.lock()
+    }
+
+    /// Returns the load estimates that the rebalancer uses.
+    #[must_use]
+    pub fn tracker(&self) -> &LoadTracker {
+        &self.tracker
+    }
+
+    fn term(&self) -> Arc<TermState> {
+        Arc::clone(&self.term.lock())
+    }
+
+    async fn wait_until_heard(&self, namespace: Option<&NamespaceId>) -> Result<(), Error> {
+        let began = Instant::now();
+        loop {
+            let loads = self.tracker.current().await?.recent;
+            let pools = loads.pools().iter().enumerate();
+            let pools = pools.filter(|(index, _)| namespace.is_none_or(|id| loads.namespace_pool(id) == Some(*index)));
+            let unheard: u32 = pools.map(|(_, pool)| pool.unheard).sum();
+            if unheard == 0 {
+                return Ok(());
+            }
+            if began.elapsed() >= HEARD_WITHIN {
+                let why = format!(
+                    "cannot plan yet: the new leader has no report from {unheard} of the peers; retry after their next heartbeat"
+                );
+                return Err(Error::unavailable(why));
+            }
+            tokio::time::sleep(HEARD_POLL).await;
+        }
+    }
+
+    async fn queued<T: Send + 'static>(
+        &self,
+        queue: &PlannerQueue,
+        work: impl FnOnce(&Observation<'_>) -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        let mut pace = Arc::clone(queue).lock_owned().await;
+        if let Some(wait) = pace.wait() {
+            tokio::time::sleep(wait).await;
+        }
+        // The work holds the lock, because it goes on if its request is cancelled.
+        self.observe(move |seen| {
+            let began = Instant::now();
+            let result = work(seen);
+            pace.took(began.elapsed());
+            result
+        })
+        .await
+    }
+
+    /// Runs `work` on the newest state and reports, off the async threads.
+    async fn observe<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Observation<'_>) -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        let CurrentLoads {
+            view,
+            now_ms,
+            reports,
+            recent,
+            smoothed,
+        } = self.tracker.current().await?;
+        let now = Stamp {
+            mesh_time_ms: now_ms,
+            wall_ms: self.node.clock.wall_ms(),
+        };
+        let tracker = self.tracker.clone();
+        let work = move || {
+            work(&Observation {
+                mesh: &view.state().mesh,
+                reports: &reports,
+                recent: &recent,
+                smoothed: &smoothed,
+                scorers: tracker.scorers(),
+                now,
+            })
+        };
+        self.node.compute(self.threads, work).await
+    }
+}
+
+async fn before<T>(deadline: Instant, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    let finished = tokio::time::timeout_at(deadline, work).await;
+    finished.map_err(|_| Error::unavailable("cannot plan before the deadline; retry with a longer timeout"))?
+}
+
+/// Runs the steps of [`Control`], and proposes their commands.
+pub(crate) struct Rebalancer {
+    shared: RebalancerHandle,
+    pace: Pace,
+    next_step: Instant,
+    /// The [`versions`] at the last step; none before the first.
+    versions: Option<[u64; 2]>,
+}
+
+impl Rebalancer {
+    pub fn new(shared: RebalancerHandle) -> Self {
+        Self {
+            shared,
+            pace: Pace::new(),
+            next_step: Instant::now(),
+            versions: None,
+        }
+    }
+}
+
+impl Drop for Rebalancer {
+    fn drop(&mut self) {
+        *self.shared.term.lock() = Arc::default();
+    }
+}
+
+impl Controller for Rebalancer {
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    fn period(&self) -> Duration {
+        STEP_EVERY
+    }
+
+    async fn pass(&mut self, node: &Node) -> Result<Pass, Error> {
+        if let Some(wait) = self.pace.wait() {
+            return Ok(Pass::Again(wait));
+        }
+        let view = node.handle.view();
+        let mesh = &view.state().mesh;
+        if is_dormant(mesh) {
+            return Ok(Pass::Idle);
+        }
+        // Every write wakes this loop. Only the rebalancer's own records bring a step forward.
+        let wait = self.next_step.saturating_duration_since(Instant::now());
+        match self.versions {
+            Some(seen) if seen == versions(mesh) && !wait.is_zero() => return Ok(Pass::Again(wait)),
+            Some(_) => {}
+            // The controller resumes from the state, so the state has to hold all writes of earlier leaders.
+            None => drop(node.handle.confirm_leadership(node.deadline()).await?),
+        }
+        let began = Instant::now();
+        (self.versions, self.next_step) = (Some(versions(mesh)), began + STEP_EVERY);
+        let term = self.shared.term();
+        let step = self.shared.observe(move |seen| {
+            let mut control = term.control.lock();
+            let control = control.get_or_insert_with(|| Control::resume(seen));
+            let commands = control.step(seen);
+            *term.imbalance.lock() = control.imbalance(seen);
+            commands
+        });
+        let commands = step.await?;
+        self.pace.took(began.elapsed());
+        for command in commands {
+            propose(node, command).await?;
+        }
+        Ok(Pass::Idle)
+    }
+}
+
+/// Returns true if there is nothing to balance, and nothing to clean up.
+fn is_dormant(mesh: &MeshState) -> bool {
+    mesh.shard_count() == 0
+        && mesh
+            .rebalancer()
+            .is_none_or(|record| record.state == RebalancerState::Steady && record.findings == Findings::default())
+}
+
+/// Returns the versions of the controller's record and of the executing plan.
+fn versions(mesh: &MeshState) -> [u64; 2] {
+    let record = mesh.rebalancer().map_or(0, |record| record.meta.version);
+    [record, mesh.executing_plan().map_or(0, |plan| plan.meta.version)]
+}
+
+async fn propose(node: &Node, command: Command) -> Result<(), Error> {
+    let mut origin = node.origin(NAME);
+    if let Command::CreatePlan(plan) = &command {
+        let reason = match plan.purpose {
+            PlanPurpose::Newcomers => "peers joined or returned",
+            PlanPurpose::Load | PlanPurpose::Rollback => "peers stayed beyond the trigger",
+        };
+        tracing::info!(reason, moves = plan.body.moves.len(), "creating a rebalance plan");
+        reason.clone_into(&mut origin.reason);
+    }
+    let request = Request {
+        origin,
+        conditions: Conditions::default(),
+        command,
+    };
+    let committed = node.handle.propose(request, node.deadline()).await?;
+    if let Some(recorded) = committed.unit()
+        && let Outcome::Rejected(rejection) = &recorded.unit.outcome
+    {
+        tracing::info!(action = %recorded.unit.action, reason = %rejection.detail(), "rebalancer command rejected");
+    }
+    Ok(())
+}
