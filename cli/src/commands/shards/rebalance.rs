@@ -5,6 +5,7 @@ mod explain;
 mod follow;
 mod get;
 mod list;
+mod next_step;
 mod plan;
 mod report;
 mod rollback;

@@ -38,10 +38,18 @@ pub fn status(rebalancer: &Rebalancer, plan: Option<&RebalancePlan>, look: Look)
             count(rebalancer.outside_count.into(), "peer").into(),
         ),
     ];
+    // The record is written when the set of peers or rules changes, and not for new figures.
+    let note = match rebalancer.outside.is_empty() && rebalancer.guardrails.is_empty() {
+        true => "",
+        false => {
+            "these figures date from the rebalancer's last change; `mesh shards rebalance explain` has the latest\n"
+        }
+    };
     sections([
         table::record(details, look),
         outliers(rebalancer, look),
         guardrails::section("shards stay because of", &rebalancer.guardrails, look),
+        note.to_owned(),
     ])
 }
 

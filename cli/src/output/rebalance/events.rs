@@ -17,7 +17,11 @@ use crate::output::{
 const LISTED_MAX: usize = 5;
 
 fn line(at: Option<&Timestamp>, text: &str, look: Look) -> String {
-    let at = if look.wide { rfc3339(at) } else { clock(at, look.now) };
+    let at = match at {
+        None => "initially".to_owned(),
+        Some(_) if look.wide => rfc3339(at),
+        Some(_) => clock(at, look.now),
+    };
     format!("{at:<9}  {}\n", clean(text))
 }
 
@@ -30,13 +34,32 @@ pub fn plan(before: Option<&RebalancePlan>, after: &RebalancePlan, look: Look) -
     line(after.changed_at.as_ref(), &text, look)
 }
 
+/// Lays out the messages of one watch.
+#[derive(Debug, Default)]
+pub struct EventLog {
+    has_lines: bool,
+}
+
+impl EventLog {
+    /// Returns the lines for the next message.
+    pub fn lines(&mut self, message: &WatchMessage, look: Look) -> String {
+        let lines = message_lines(message, look);
+        self.has_lines |= !lines.is_empty();
+        match &message.message {
+            // The controller has no record until its first change.
+            Some(Message::Snapshot(snapshot)) if snapshot.last && !self.has_lines => line(None, "state steady", look),
+            _ => lines,
+        }
+    }
+}
+
 /// Returns the lines for a message of a watch. Plans that ended before the watch began are left out.
-pub fn message(message: &WatchMessage, look: Look) -> String {
+fn message_lines(message: &WatchMessage, look: Look) -> String {
     match &message.message {
         Some(Message::Snapshot(snapshot)) => {
             let lines = snapshot.items.iter().map(|item| match &item.record {
                 Some(Record::RebalancePlan(open)) if !progress::is_settled(open) => plan(None, open, look),
-                Some(Record::Rebalancer(now)) => controller(now.since.as_ref(), None, now, look),
+                Some(Record::Rebalancer(now)) => controller(None, None, now, look),
                 _ => String::new(),
             });
             lines.collect()

@@ -23,7 +23,11 @@ pub fn line(guardrail: &Guardrail, look: Look) -> String {
 }
 
 fn figures(guardrail: &Guardrail, look: Look) -> String {
-    let figures = format!("measured {}, limit {}", guardrail.measured, guardrail.limit);
+    let peer = match guardrail.detail.contains(&guardrail.peer) {
+        true => String::new(),
+        false => format!("peer {}, ", guardrail.peer),
+    };
+    let figures = format!("{peer}measured {}, limit {}", guardrail.measured, guardrail.limit);
     match guardrail.retry_at.as_ref() {
         None => figures,
         at => format!("{figures}, until {}, {}", clock(at, look.now), relative(at, look.now)),

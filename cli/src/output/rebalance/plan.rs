@@ -5,9 +5,9 @@ use proto::v1::{
     rebalance_plan::{Move, State, r#move},
 };
 
-use super::{guardrails, loads, moves, progress, sections};
+use super::{ROWS_MAX, guardrails, loads, moves, progress, sections};
 use crate::output::{
-    Look, Show, list,
+    Look, Show, clean, list,
     table::{self, Text},
     time::shown,
     word,
@@ -97,7 +97,20 @@ impl Show for RebalancePlan {
 /// Returns the plan's details, followed by its [`body`].
 pub fn full(plan: &RebalancePlan, look: Look) -> String {
     let throttled = guardrails::section("no new move begins because of", plan.throttled.as_slice(), look);
-    sections([table::record(plan.details(look), look), throttled, body(plan, look)])
+    // Repeating `plan` with `-o wide` would make another plan, so the command is spelled out.
+    let whole = match !look.wide && plan.moves.len().max(plan.before.len()) > ROWS_MAX {
+        true => format!(
+            "see the whole plan with `mesh shards rebalance get {} -o wide`\n",
+            clean(&plan.id)
+        ),
+        false => String::new(),
+    };
+    sections([
+        table::record(plan.details(look), look),
+        throttled,
+        body(plan, look),
+        whole,
+    ])
 }
 
 /// Returns the plan's moves, their effect on the peers, and the guardrails that limited it.

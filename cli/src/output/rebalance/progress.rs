@@ -1,6 +1,6 @@
 //! The state and progress of a plan, on one line.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use proto::v1::{RebalancePlan, rebalance_plan::State};
 
@@ -72,6 +72,13 @@ pub fn summary(plan: &RebalancePlan, look: Look) -> String {
         },
         // The outcome of these begins with the state: "cancelled by alice".
         State::Cancelled | State::Rejected => plan.outcome.clone(),
+        State::Completed if plan.moves.is_empty() && !plan.not_moved.is_empty() => {
+            let rules: BTreeSet<&str> = plan.not_moved.iter().map(|hit| hit.rule.as_str()).collect();
+            format!(
+                "{state} without a move; peers stay outside their band because of: {}",
+                Vec::from_iter(rules).join(", ")
+            )
+        }
         State::Completed | State::Failed | State::Stale => format!("{state}: {}", plan.outcome),
     }
 }

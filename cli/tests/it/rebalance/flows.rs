@@ -248,3 +248,27 @@ async fn watch_of_a_thousand_moves_prints_a_line_for_each_tenth() {
         assert_eq!((ran.exit, ran.out.lines().count()), (0, lines), "{format}");
     }
 }
+
+#[tokio::test]
+async fn plan_that_guardrails_leave_empty_names_them_in_its_last_line() {
+    let blocked = RebalancePlan {
+        moves: vec![],
+        ..ended(State::Completed, "nothing to move")
+    };
+    let text = transcript(&creating(&blocked), "plan --yes --wait").await;
+    assert!(
+        text.ends_with("peers stay outside their band because of: shard_rest\n"),
+        "{text}"
+    );
+}
+
+#[tokio::test]
+async fn yes_starts_the_plan_even_if_the_reader_closes_the_pipe() {
+    // More output than a pipe holds.
+    let node = creating(&RebalancePlan {
+        moves: vec![pending().moves.remove(0); 2_000],
+        ..pending()
+    });
+    let (_, screen) = on_terminal(&node, "shards rebalance plan --yes -o wide | head -n 1", "").await;
+    assert_eq!(approvals(&node).len(), 1, "{screen}");
+}

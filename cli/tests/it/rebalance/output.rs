@@ -1,9 +1,10 @@
 //! The output of every verb, byte by byte.
 
 use proto::v1::{
-    Guardrail, ListRebalancePlansResponse, Problem, RebalancePlan, Rebalancer, RebalancerExplanation,
+    Guardrail, ListRebalancePlansResponse, Problem, RebalancePlan, Rebalancer, RebalancerExplanation, WatchMessage,
     audit_record::record::Record,
     rebalance_plan::{Move, Progress, State, r#move},
+    watch_message::{Message, Snapshot},
 };
 use tonic::Code;
 
@@ -186,6 +187,13 @@ async fn watches_show_states_plans_and_each_guardrail_hit_once() {
     });
     let plan = |plan| Record::RebalancePlan(head(plan));
     let messages = [
+        WatchMessage {
+            message: Some(Message::Snapshot(Snapshot {
+                items: vec![],
+                last: true,
+            })),
+            ..WatchMessage::default()
+        },
         unit(1, Some(steady.clone()), controller("investigating")),
         unit(2, Some(controller("investigating")), controller("planPending")),
         unit(3, None, plan(pending())),

@@ -1,6 +1,6 @@
-//! A namespace's rules for the rebalancer.
+//! The rebalancer's settings, and a namespace's own rules.
 
-use proto::v1::{CreateNamespaceRequest, SetNamespacePolicyRequest, namespace::RebalancePolicy};
+use proto::v1::{Config, CreateNamespaceRequest, SetNamespacePolicyRequest, Setting, namespace::RebalancePolicy};
 
 use super::requests;
 use crate::{
@@ -98,4 +98,26 @@ async fn rules_that_an_older_node_ignores_are_an_error() {
             ran.err
         );
     }
+}
+
+#[tokio::test]
+async fn percent_and_permille_settings_are_listed_as_they_are_typed() {
+    let setting = |unit: &str, value| Setting {
+        name: unit.into(),
+        unit: unit.into(),
+        value,
+        ..Setting::default()
+    };
+    let config = Config {
+        items: vec![setting("percent", 20), setting("permille", 5)],
+        ..Config::default()
+    };
+    let node = Fake::default();
+    node.says("GetConfig", [Reply::ok(&config)]);
+    let table = mesh(&node, "config list").await.out;
+    let values: Vec<&str> = table
+        .lines()
+        .filter_map(|line| line.split_whitespace().nth(1))
+        .collect();
+    assert_eq!(values, ["VALUE", "20%", "0.5%"]);
 }

@@ -9,6 +9,7 @@ use proto::v1::{
 };
 use tokio::time::{Instant, timeout_at};
 
+use super::next_step::next_step;
 use crate::{
     app::App,
     failure::Failure,
@@ -135,7 +136,7 @@ pub fn require_completed(app: &App<'_>, plan: &RebalancePlan, limit: Duration) -
             return Err(Failure::found(
                 "deadline_exceeded",
                 format!("after {waited}, plan {id} is still {summary}"),
-                format!("it goes on; follow it with `mesh shards rebalance watch {id}`"),
+                format!("only the wait has ended; {}", next_step(app, plan).unwrap_or_default()),
             ));
         }
         State::Cancelled | State::Rejected => "operation_cancelled",

@@ -1,5 +1,6 @@
 //! `mesh shards rebalance get`
 
+use super::next_step::next_step;
 use crate::{
     app::App,
     failure::Failure,
@@ -18,7 +19,7 @@ pub struct Args {
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let plan = super::fetch(&app.client()?, &args.plan).await?;
     listing::response(app, &plan, &plan.name(), |look| rebalance::plan::full(&plan, look))?;
-    match super::report::next_step(app, &plan) {
+    match next_step(app, &plan) {
         Some(step) if app.format().is_table() => Ok(app.line(&format!("\n{step}"))?),
         Some(_) | None => Ok(()),
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use api_client::Answer;
 use proto::v1::{RebalancePlan, rebalance_plan::State};
 
-use super::follow;
+use super::{follow, next_step::next_step};
 use crate::{
     app::App,
     failure::Failure,
@@ -86,27 +86,4 @@ pub async fn conclude(app: &mut App<'_>, plan: RebalancePlan, wait: Option<Durat
     let last = follow::until_settled(app, plan, limit, follow::print_milestone).await?;
     follow::print_result(app, &last).await?;
     follow::require_completed(app, &last, limit)
-}
-
-/// Returns the command that an operator is likely to need next.
-pub fn next_step(app: &App<'_>, plan: &RebalancePlan) -> Option<String> {
-    let command = |verb: &str| format!("mesh shards rebalance {verb} {}", clean(&plan.id));
-    let yes = if app.streams.can_ask { "" } else { " --yes" };
-    let moves = plan.progress.unwrap_or_default();
-    Some(match plan.state() {
-        State::Pending if plan.needs_approval.is_empty() => format!("start it with `{}{yes}`", command("approve")),
-        // The first approver of a proposal counts as its requester.
-        State::Pending if plan.actor == "system:rebalancer" && plan.approved_by.is_empty() => {
-            format!("approve it with `{}`; then another person has to", command("approve"))
-        }
-        State::Pending => format!("another person has to approve it with `{}`", command("approve")),
-        State::Executing if plan.paused => format!("go on with `{}`", command("resume")),
-        State::Executing => format!("follow it with `{}`", command("watch")),
-        State::Cancelled | State::Failed if moves.done > 0 || moves.moving > 0 => {
-            format!("undo its moves with `{}`", command("rollback"))
-        }
-        State::Completed | State::Cancelled | State::Failed | State::Rejected | State::Stale | State::Unspecified => {
-            return None;
-        }
-    })
 }

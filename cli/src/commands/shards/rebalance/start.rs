@@ -40,9 +40,11 @@ pub async fn offer(
         "interrupted; the plan is stored",
         format!("see `mesh shards rebalance get {}`", plan.id),
     );
-    if app.format().is_table() {
-        app.line(&rebalance::plan::full(&plan, app.look()))?;
-    }
+    // With `--yes`, a reader that closes the pipe early must not keep the plan from starting.
+    let printed = match app.format().is_table() {
+        true => app.line(&rebalance::plan::full(&plan, app.look())),
+        false => Ok(()),
+    };
     let may_start = plan.state() == State::Pending && plan.needs_approval.is_empty();
     if may_start && (args.yes || app.streams.can_ask) {
         if !args.yes {
@@ -50,6 +52,7 @@ pub async fn offer(
         }
         plan = approve(&client, &plan.id, args).await?;
     }
+    printed?;
     report::conclude(app, plan, wait.limit()).await
 }
 

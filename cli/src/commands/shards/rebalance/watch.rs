@@ -42,8 +42,9 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
             kinds: vec!["rebalance-plan".to_owned(), "rebalancer".to_owned()],
             ..WatchRequest::default()
         };
+        let mut log = events::EventLog::default();
         return watching::follow_with::<WatchMesh>(app, request, &args.watch, |message, app| {
-            Ok(events::message(message, app.look()))
+            Ok(log.lines(message, app.look()))
         })
         .await;
     };
