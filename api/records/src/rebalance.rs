@@ -79,7 +79,7 @@ fn planned_move(body: &PlanBody, planned: &PlannedMove, state: MoveState, why: S
         state: move_state(state).into(),
         why,
         detail: state.detail(planned),
-        load: source.map_or(planned.load, |share| share.in_units(planned.load)),
+        load: source.map_or(planned.load, |share| shown_load(share, planned.load)),
     }
 }
 
@@ -120,12 +120,17 @@ fn purpose(purpose: PlanPurpose) -> rebalance_plan::Purpose {
 pub fn peer_load(share: &PeerShare) -> v1::PeerLoad {
     v1::PeerLoad {
         peer: share.peer.to_string(),
-        load: share.in_units(share.load),
-        share: share.in_units(share.share),
+        load: shown_load(share, share.load),
+        share: shown_load(share, share.share),
         percent: share.percent(),
         shards: share.shards,
         unit: share.unit.word().to_owned(),
     }
+}
+
+/// Rounds a load to whole units. Sums of reports can exceed what a JSON number holds exactly, so it is capped.
+fn shown_load(share: &PeerShare, load: u64) -> u64 {
+    share.in_units(load).min((1 << 53) - 1)
 }
 
 /// Converts a guardrail, and adds this release's sentences for it.

@@ -37,13 +37,14 @@ impl ConfigService for Api {
 
     async fn patch_config(&self, request: Request<v1::PatchConfigRequest>) -> Result<Response<v1::Config>, Status> {
         let call = Call::of(&request)?;
+        let names = request.get_ref().settings.keys();
+        let needed = names.filter_map(|name| Some(definition_or_weight(name)?.level)).max();
+        let current = self.feature_level(&call, needed.unwrap_or_default()).await;
         let before = self.core.handle.view();
-        let (current, settings) = (
-            before.state().mesh.feature_level(),
-            before.state().mesh.settings().clone(),
-        );
+        let settings = before.state().mesh.settings().clone();
         let scorers = self.core.rebalancer.scorer_names();
         let command = move |message: v1::PatchConfigRequest| {
+            let current = current?;
             let mut command = SetConfig {
                 set: Overrides::new(),
                 reset: Vec::new(),

@@ -27,7 +27,7 @@ mod shards;
 use std::{future::Future, sync::Arc};
 
 use http::{Extensions, HeaderMap};
-use raft::View;
+use raft::{Consistency, View};
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status, metadata::MetadataMap};
 
@@ -120,6 +120,16 @@ impl Api {
     async fn viewed(&self, headers: &HeaderMap, call: &Call) -> Result<View, Error> {
         let consistency = headers::consistency(headers)?;
         Ok(self.core.handle.read(consistency, call.deadline).await?)
+    }
+
+    /// Returns the mesh's feature level. If this node sees less than `needed`, it first catches up with the leader.
+    async fn feature_level(&self, call: &Call, needed: u32) -> Result<u32, Error> {
+        let local = self.core.handle.view().state().mesh.feature_level();
+        if local >= needed {
+            return Ok(local);
+        }
+        let view = self.core.handle.read(Consistency::Linearizable, call.deadline).await?;
+        Ok(view.state().mesh.feature_level())
     }
 
     /// An answer with the revision that it shows.

@@ -154,8 +154,11 @@ impl NamespaceService for Api {
         &self,
         request: Request<v1::SetNamespacePolicyRequest>,
     ) -> Result<Response<v1::Namespace>, Status> {
-        let has_rebalancer = self.core.handle.view().state().mesh.feature_level() >= REBALANCER_LEVEL;
+        let call = Call::of(&request)?;
+        let needed = request.get_ref().rebalance.as_ref().map_or(0, |_| REBALANCER_LEVEL);
+        let level = self.feature_level(&call, needed).await;
         let command = |message: v1::SetNamespacePolicyRequest| {
+            let has_rebalancer = level? >= REBALANCER_LEVEL;
             let policy = message.policy.map(|given| policy(Some(&given))).transpose()?;
             let rebalance = message.rebalance.map(rebalance_policy).transpose()?;
             let id = namespace_id("id", &message.id)?;

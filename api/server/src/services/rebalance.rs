@@ -3,8 +3,8 @@
 use proto::v1::{self, rebalance_service_server::RebalanceService};
 use raft::Consistency;
 use statemachine::{
-    ApprovePlan, CancelPlan, Command, CreatePlan, MeshState, PausePlan, PeerId, PlanId, RejectPlan, Rejection,
-    ResumePlan, RollbackPlan,
+    ApprovePlan, CancelPlan, Command, CreatePlan, PausePlan, PeerId, PlanId, RejectPlan, Rejection, ResumePlan,
+    RollbackPlan,
     rebalance::control::Explanation,
     record::{Kind, PlanBody, PlanPurpose, RebalanceMode, Rebalancer},
 };
@@ -94,14 +94,16 @@ impl RebalanceService for Api {
         self.answer(request, async |received: ServiceRequest<v1::GetRebalancerRequest>| {
             let view = self.view(&received).await?;
             let mesh = &view.state().mesh;
-            check_level(mesh)?;
+            check_level(mesh.feature_level())?;
             let mode = |value| RebalanceMode::of(value).word().to_owned();
+            let steady = Rebalancer::default();
+            let record = mesh.rebalancer().unwrap_or(&steady);
             let shown = v1::Rebalancer {
                 mode: mode(mesh.settings().rebalance_mode),
                 newcomers: mode(mesh.settings().rebalance_newcomers),
-                ..convert::rebalancer(mesh.rebalancer().unwrap_or(&Rebalancer::default()))
+                ..convert::rebalancer(record)
             };
-            let mut response = self.at(mesh.position().revision, shown);
+            let mut response = self.record(mesh.position().revision, record.meta.etag(), shown);
             // The record's ETag does not cover the modes.
             response.extensions_mut().insert(SkipNotModified);
             Ok(response)
@@ -187,7 +189,7 @@ impl Api {
         let peer = peer.map_err(|error| Error::invalid("peer", error.to_string()))?;
         let view = self.view(&received).await?;
         let mesh = &view.state().mesh;
-        check_level(mesh)?;
+        check_level(mesh.feature_level())?;
         self.require_leadership()?;
         if let Some(id) = peer.as_ref().filter(|id| mesh.peer(id).is_none()) {
             return Err(Error::not_found("peer", id.as_str()));
@@ -198,12 +200,7 @@ impl Api {
 
     /// Refuses below the rebalancer's feature level. A follower refuses too, because its leader may not know the RPC.
     async fn require_rebalancer(&self, call: &Call) -> Result<(), Error> {
-        if check_level(&self.core.handle.view().state().mesh).is_ok() {
-            return Ok(());
-        }
-        // This node may not have applied the upgrade yet.
-        let view = self.core.handle.read(Consistency::Linearizable, call.deadline).await?;
-        check_level(&view.state().mesh)
+        check_level(self.feature_level(call, REBALANCER_LEVEL).await?)
     }
 
     fn require_leadership(&self) -> Result<(), Error> {
@@ -218,8 +215,8 @@ fn plan_id(field: &str, text: &str) -> Result<PlanId, Error> {
     PlanId::new(text).map_err(|error| Error::invalid(field, error.to_string()))
 }
 
-fn check_level(mesh: &MeshState) -> Result<(), Error> {
-    let (needed, current) = (REBALANCER_LEVEL, mesh.feature_level());
+fn check_level(current: u32) -> Result<(), Error> {
+    let needed = REBALANCER_LEVEL;
     match current >= needed {
         true => Ok(()),
         false => Err(Rejection::FeatureLevelTooLow { needed, current }.into()),
