@@ -67,7 +67,9 @@ fn changes(record: &AuditRecord) -> impl Iterator<Item = Applied> {
             | audit_record::record::Record::Config(_)
             | audit_record::record::Record::Approval(_)
             | audit_record::record::Record::Namespace(_)
-            | audit_record::record::Record::Shard(_) => None,
+            | audit_record::record::Record::Shard(_)
+            | audit_record::record::Record::RebalancePlan(_)
+            | audit_record::record::Record::Rebalancer(_) => None,
         }
     };
     let peers = record.changes.iter().filter(|change| change.kind == "peer");

@@ -96,6 +96,10 @@ pub fn unit_digest(message: &v1::WatchMessage) -> u64 {
 /// What a watch of all records tells of a record of the trail; none where it changed nothing that is watched.
 fn unit_of(record: &AuditRecord) -> Option<Unit> {
     let changes = record.changes.iter().filter_map(|change| {
+        // A watch sends these kinds only if it names them.
+        if matches!(change.kind.as_str(), "rebalance-plan" | "rebalancer") {
+            return None;
+        }
         let form = match (&change.before, &change.after) {
             (None, None) => return None,
             (None, Some(_)) => Type::Added,
@@ -122,6 +126,7 @@ fn unit_of(record: &AuditRecord) -> Option<Unit> {
         proposed_at: record.proposed_at,
         mesh_time_ms: record.mesh_time_ms,
         changes,
+        endpoint_changes: Vec::new(),
     })
 }
 
@@ -320,6 +325,8 @@ fn version(revision: u64, form: Option<&Form>) -> Version {
         Some(Form::Approval(one)) => (one.version, one.etag.clone(), Some(journal::digest(one))),
         Some(Form::Namespace(one)) => (one.version, one.etag.clone(), Some(journal::digest(one))),
         Some(Form::Shard(one)) => (one.version, one.etag.clone(), Some(journal::digest(one))),
+        Some(Form::RebalancePlan(one)) => (one.version, one.etag.clone(), Some(journal::digest(one))),
+        Some(Form::Rebalancer(one)) => (one.version, one.etag.clone(), Some(journal::digest(one))),
         None => (0, String::new(), None),
     };
     Version {

@@ -320,6 +320,16 @@ fn what_the_guide_says_of_shards_is_so() {
 }
 
 #[test]
+fn rebalancer_examples_print_what_the_guide_shows() {
+    let Some(clients) = clients("api") else { return };
+    let mesh = Mesh::start(Options::default()).unwrap();
+    type_page(&mesh, &clients, "rebalancer.md");
+    mesh.mesh(["audit", "export", "trail.jsonl"]).ok().unwrap();
+    mesh.mesh(["audit", "verify", "--file", "trail.jsonl"]).ok().unwrap();
+    mesh.stop().unwrap();
+}
+
+#[test]
 fn what_is_said_is_compared() {
     assert!(is_as_said("a…c", "abc") && is_as_said("ac", "ac") && is_as_said("a…", "abc") && is_as_said("…c", "abc"));
     assert!(!is_as_said("a…c", "abd") && !is_as_said("ab", "abc") && !is_as_said("b…", "abc"));

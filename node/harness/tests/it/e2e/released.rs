@@ -265,7 +265,10 @@ fn a_stopped_nodes_directory_is_taken_up() {
     mesh.mesh(["peers", "register", "today", "--endpoint", "10.0.0.1:8443"])
         .ok()
         .unwrap();
+    let plan = |mesh: &Mesh| caller(mesh, 1, Wire::H2, "operate").call("CreateRebalancePlan", serde_json::json!({}));
+    plan(&mesh).refused("feature_level_too_low");
     mesh.mesh(["upgrade", "finalize", "--yes"]).ok().unwrap();
+    wait_until(SOON, "a plan for the released shards", || plan(&mesh).is_ok()).unwrap();
     let level = mesh
         .mesh(["upgrade", "status", "-o", "json"])
         .ok()

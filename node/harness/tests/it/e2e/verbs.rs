@@ -24,6 +24,7 @@ use super::{
 };
 
 mod driver;
+mod plans;
 mod rows;
 mod shards;
 mod world;
@@ -48,6 +49,8 @@ fn every_verb_over_every_wire() {
         "policy.peers_active_min": 1, "approvals.peers.drain_forced": "operator",
         // Moves that are begun to be looked at stay under way.
         "limits.moves": 10_000, "limits.moves_per_peer": 10_000,
+        // The rows make all plans themselves.
+        "rebalance.mode": "off", "rebalance.newcomers": "off",
     });
     admin(&mesh).call("PatchConfig", json!({ "settings": settings })).ok();
     driver::run(&world::World::new(&mesh, full));

@@ -47,6 +47,8 @@ impl Unit {
         let changes = record
             .changes
             .iter()
+            // A watch sends these kinds only if it names them.
+            .filter(|change| !matches!(change.kind.as_str(), "rebalance-plan" | "rebalancer"))
             .filter(|change| change.before.is_some() || change.after.is_some());
         let changes = changes.map(|change| Change {
             key: (change.kind.clone(), change.id.clone()),
@@ -345,6 +347,7 @@ fn key(record: &Record) -> Key {
         Record::Config(_) => ("config", CONFIG),
         Record::Approval(approval) => ("approval", approval.id.as_str()),
         Record::Namespace(namespace) => ("namespace", namespace.id.as_str()),
+        Record::RebalancePlan(_) | Record::Rebalancer(_) => panic!("a kind that the watch did not ask for"),
         Record::Shard(shard) => return ("shard".to_owned(), format!("{}/{}", shard.namespace, shard.shard)),
     };
     (kind.to_owned(), id.to_owned())

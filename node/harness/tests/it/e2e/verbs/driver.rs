@@ -62,8 +62,12 @@ fn complete(method: &Method, row: &Row) {
     let takes_etag = method.input.get_field_by_name("if_match").is_some();
     match row.stale_etag {
         Case::Runs => assert!(takes_etag, "{}", row.rpc),
-        // What begins an operation is answered by it, and changes no one record.
-        Case::Refused(_) => assert!(!takes_etag || row.rpc == "DrainPeers", "{}", row.rpc),
+        // A verb that returns a new operation or plan has no record whose ETag could be meant.
+        Case::Refused(_) => assert!(
+            !takes_etag || matches!(row.rpc, "DrainPeers" | "CreateRebalancePlan"),
+            "{}",
+            row.rpc
+        ),
         Case::Void(_) => panic!("{}: an ETag that is ignored", row.rpc),
     }
 }

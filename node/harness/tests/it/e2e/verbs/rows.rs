@@ -6,7 +6,7 @@ use node_harness::wait_until;
 use serde_json::json;
 
 use super::{
-    shards,
+    plans, shards,
     world::{Ask, World},
 };
 use crate::e2e::world::{SOON, registration, unique};
@@ -120,11 +120,13 @@ pub fn outdated(ask: Ask) -> Ask {
 
 pub const OUTDATED: Noted = Noted::Rejected("revision_mismatch");
 
-/// Every verb, in no order.
+/// Returns every verb.
 pub fn all() -> Vec<Row> {
     [
         reads(),
         watches(),
+        // Before the namespaces without a selector, which put all peers into one pool.
+        plans::rows(),
         peers(),
         shards::reads(),
         shards::namespaces(),
@@ -192,6 +194,8 @@ fn watches() -> Vec<Row> {
         "WatchAudit",
         "WatchNamespaces",
         "WatchShards",
+        "WatchRebalancePlans",
+        "WatchRebalancer",
     ];
     all.map(|rpc| read(rpc, watched)).into()
 }

@@ -66,7 +66,7 @@ impl Prepared {
 }
 
 /// Makes something, also where a node was started again a moment ago and the others elect.
-fn make(admin: &Caller, rpc: &str, request: &Value) {
+pub fn make(admin: &Caller, rpc: &str, request: &Value) {
     let is_made = || {
         let made = admin.call(rpc, request.clone());
         made.is_ok() || made.code() == "already_exists"
@@ -143,7 +143,7 @@ fn unused(world: &World<'_>) -> Ask {
     ask
 }
 
-fn rejected(ask: fn(&World<'_>) -> Ask, code: &'static str) -> Rule {
+pub fn rejected(ask: fn(&World<'_>) -> Ask, code: &'static str) -> Rule {
     Rule::By(ask, code, Noted::Rejected(code))
 }
 
@@ -151,6 +151,9 @@ pub fn reads() -> Vec<Row> {
     vec![
         read("Heartbeat", |_| Ask::new(json!({ "id": TARGET }), "").by("peer")),
         read("ListPresence", |_| Ask::new(json!({ "limit": 3 }), "")),
+        read("ListShardLoads", |_| {
+            Ask::new(json!({ "namespace": "acts", "limit": 3 }), "")
+        }),
         read("ListNamespaces", |_| Ask::new(json!({ "limit": 3 }), "")),
         read("GetNamespace", |_| of_namespace("rests")),
         read("ListShards", |_| Ask::new(json!({ "limit": 3, "owner": "acts-1" }), "")),

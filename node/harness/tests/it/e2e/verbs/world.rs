@@ -11,7 +11,10 @@ use prost::Message as _;
 use proto::{methods::Form, v1::AuditRecord};
 use serde_json::{Value, json};
 
-use super::shards::{Prepared, TARGET};
+use super::{
+    plans::PlanFixture,
+    shards::{Prepared, TARGET},
+};
 use crate::e2e::{
     http3::{UdpOnly, address},
     wire::{Caller, Reply, Tls, Wire, encoded, method},
@@ -48,6 +51,7 @@ pub struct World<'a> {
     pub failed: AtomicU64,
     /// Shards to do something with.
     pub shards: Prepared,
+    pub plans: PlanFixture,
 }
 
 /// A sample of `meshkit_api_requests_total`: action, form, protocol.
@@ -138,6 +142,7 @@ impl<'a> World<'a> {
             refusals: Mutex::default(),
             failed: AtomicU64::new(0),
             shards: Prepared::on(mesh),
+            plans: PlanFixture::on(mesh),
         };
         let peer = format!("spiffe://{}/peer/{TARGET}", mesh.info().mesh);
         world.subjects.insert("peer", peer);
