@@ -779,7 +779,7 @@ async fn a_peer_that_is_undrained_and_owns_nothing_is_told_of() {
         let ran = mesh(&node, "peers undrain p1").await;
         assert_eq!(ran.exit, 0, "{}", ran.err);
         assert_eq!(
-            ran.err.contains("`mesh namespaces reshape orders --max-moved SHARE`"),
+            ran.err.contains("refilled if `rebalance.newcomers` is auto"),
             said,
             "{}",
             ran.err

@@ -32,7 +32,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         Meant::Several(selector) => {
             which::each(app, &client, &selector, &args.mutation, "undrained", call).await?;
             if !args.mutation.dry_run && !app.format().is_machine() {
-                none_comes_back(app, &client, "shards stay with the peers that took them").await;
+                explain_refill(app, &client, "shards stay with the peers that took them").await;
             }
             return Ok(());
         }
@@ -57,8 +57,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Says of a peer that is active again and owns nothing that no shard comes back by itself, and what brings some. It is
-/// nothing that the command was asked for, so where the mesh does not answer it says nothing.
+/// Explains how an active peer that owns nothing gets shards again. Prints nothing if the mesh does not respond.
 async fn owns_nothing(app: &mut App<'_>, client: &Client, peer: &Peer) {
     if app.format().is_machine() || peer.status() != Status::Active {
         return;
@@ -73,27 +72,24 @@ async fn owns_nothing(app: &mut App<'_>, client: &Client, peer: &Peer) {
     };
     // A page may be empty and not be the last.
     if owned.message.items.is_empty() && owned.message.next_cursor.is_empty() {
-        none_comes_back(app, client, &format!("{} owns no shard", peer.id)).await;
+        explain_refill(app, client, &format!("{} owns no shard", peer.id)).await;
     }
 }
 
-/// Says that shards do not come back by themselves, where there are any.
-async fn none_comes_back(app: &mut App<'_>, client: &Client, what: &str) {
+/// Explains how undrained peers get shards again, if the mesh has any.
+async fn explain_refill(app: &mut App<'_>, client: &Client, what: &str) {
     let request = ListNamespacesRequest {
-        limit: 2,
+        limit: 1,
         phase: Phase::Active.into(),
         ..ListNamespacesRequest::default()
     };
     let Ok(namespaces) = client.list_namespaces(request).await else {
         return;
     };
-    let namespace = match namespaces.message.items.as_slice() {
-        [] => return,
-        [one] => one.id.as_str(),
-        _ => "NAMESPACE",
-    };
-    app.remark(&format!(
-        "{what}, and none comes back by itself: `mesh shards simulate --namespace {namespace}` shows what share would move, \
-         and `mesh namespaces reshape {namespace} --max-moved SHARE` moves it"
-    ));
+    if !namespaces.message.items.is_empty() {
+        app.remark(&format!(
+            "{what}; peers that send heartbeats are refilled if `rebalance.newcomers` is auto (the default). \
+             Otherwise run `mesh shards rebalance plan`"
+        ));
+    }
 }
