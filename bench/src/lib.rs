@@ -13,11 +13,13 @@ pub mod link;
 pub mod load;
 pub mod mesh;
 pub mod plan;
+pub mod rebalance;
 pub mod recover;
 pub mod shards;
 pub mod table;
 pub mod transports;
 pub mod usage;
 pub mod watchers;
+mod world;
 
 pub use error::{Error, Result};

@@ -10,7 +10,7 @@ use clap::{Parser, Subcommand, ValueEnum};
 use meshkit_bench::{
     compare::{self, Sides},
     load::Kind,
-    plan,
+    plan, rebalance,
     recover::{self, Part},
     shards, transports, watchers,
 };
@@ -95,6 +95,8 @@ enum Command {
         #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=65_536))]
         shards: u32,
     },
+    /// Time the rebalancer's planner on a large shard map, and writes on a running mesh while it plans.
+    Rebalance(rebalance::Options),
     /// Fill a mesh, and measure how its nodes come back and how much memory they take.
     Recover {
         /// Peers.
@@ -221,6 +223,7 @@ fn main() -> ExitCode {
             };
             return printed(plan::run(plan, |line| eprintln!("{line}")));
         }
+        Command::Rebalance(options) => return printed(rebalance::run(options, |line| eprintln!("{line}"))),
         Command::Recover {
             peers,
             entries,

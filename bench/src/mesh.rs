@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    ops::Range,
     sync::Arc,
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
@@ -112,6 +113,11 @@ impl Mesh {
     /// # Errors
     /// Where one is refused.
     pub async fn register(&self, peers: usize) -> Result<()> {
+        self.register_range(0..peers).await
+    }
+
+    /// Registers the peers with these numbers.
+    pub(crate) async fn register_range(&self, peers: Range<usize>) -> Result<()> {
         let register = |key: usize| async move {
             let request = RegisterPeerRequest {
                 id: id(key),
@@ -124,7 +130,7 @@ impl Mesh {
                 error,
             })
         };
-        futures::stream::iter((0..peers).map(register))
+        futures::stream::iter(peers.map(register))
             .buffer_unordered(REGISTER_WIDTH)
             .try_for_each(|_| async { Ok(()) })
             .await

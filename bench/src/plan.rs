@@ -8,18 +8,19 @@ use std::{
 };
 
 use statemachine::{
-    self as sm, Answer, ClusterId, Command, Conditions, CreateNamespace, DrainPeer, Entry, InitMesh, MeshId,
-    NamespaceId, NodeId, Origin, Outcome, PeerId, Placement, Proposal, RegisterPeer, ShapeNamespace, Stamp, State,
-    TimelineId,
+    DrainPeer, Placement, ShapeNamespace,
+    load::Loads,
     plan::{
         avoid::Avoid,
         reconcile,
         shards::{Members, Purpose, layout},
     },
-    record::{Attributes, NamespacePolicy, NamespaceSpec, Overrides, PeerSpec, StrategyKind},
 };
 
-use crate::{Error, Result};
+use crate::{
+    Result,
+    world::{BATCH, START_MS, World, peer},
+};
 
 /// How large the map is.
 #[derive(Debug, Clone, Copy)]
@@ -32,24 +33,16 @@ pub struct Plan {
     pub shards: u32,
 }
 
-/// The most of one command, as the controllers have it.
-const BATCH: usize = 200;
 /// How often a round is made.
 const ROUNDS: usize = 10;
-/// Where mesh time begins.
-const START_MS: u64 = 1_700_000_000_000;
 
 /// Runs it; answers a table.
 ///
 /// # Errors
 /// The state refuses what it should take.
 pub fn run(plan: Plan, say: impl Fn(&str)) -> Result<String> {
-    let mut world = World::default();
-    world.run(init()?)?;
     say(&format!("{} peers", plan.peers));
-    for number in 0..plan.peers {
-        world.run(register(number)?)?;
-    }
+    let mut world = World::with_peers(plan.peers)?;
     say(&format!("{} namespaces of {} shards", plan.namespaces, plan.shards));
     let (mut laid, mut shaped) = (Vec::new(), Vec::new());
     for number in 0..plan.namespaces {
@@ -61,7 +54,7 @@ pub fn run(plan: Plan, say: impl Fn(&str)) -> Result<String> {
     let mut moves = 0;
     for _ in 0..ROUNDS {
         let round = timed(&mut rounds, || {
-            reconcile::round(&world.state.mesh, START_MS, &Avoid::default())
+            reconcile::round(&world.state.mesh, START_MS, &Avoid::default(), &Loads::default())
         });
         let begin = round.moves(&world.state.mesh, BATCH);
         if begin.is_empty() {
@@ -93,26 +86,11 @@ fn make(
     laid: &mut Vec<Duration>,
     shaped: &mut Vec<Duration>,
 ) -> Result<()> {
-    let id = NamespaceId::new(&format!("space-{number:03}")).map_err(refused)?;
-    let spec = NamespaceSpec {
-        strategy: StrategyKind::Rendezvous,
-        region: String::new(),
-        peers: String::new(),
-        shards: plan.shards,
-        replicas: 0,
-        policy: NamespacePolicy::default(),
-    };
-    let create = CreateNamespace { id: id.clone(), spec };
-    world.run(create.into())?;
+    let (made, operation) = world.create_namespace(number, plan.shards, 0)?;
     let mesh = &world.state.mesh;
-    let made = mesh.namespace(&id).ok_or_else(|| refused("no namespace was made"))?;
-    let operation = made
-        .operation
-        .clone()
-        .ok_or_else(|| refused("nothing makes the namespace"))?;
     let layout = timed(laid, || {
         let members = Members::of(mesh, &made.spec);
-        layout(mesh, &id, &made.spec, members, Purpose::Balance)
+        layout(mesh, &made.id, &made.spec, members, Purpose::Balance)
     });
     let shards: Vec<usize> = (0..plan.shards as usize).collect();
     for batch in shards.chunks(BATCH) {
@@ -138,76 +116,6 @@ fn timed<T>(times: &mut Vec<Duration>, work: impl FnOnce() -> T) -> T {
     let done = work();
     times.push(start.elapsed());
     done
-}
-
-/// A state and nothing else.
-#[derive(Default)]
-struct World {
-    state: State,
-}
-
-impl World {
-    /// How long applying a command took.
-    fn run(&mut self, command: Command) -> Result<Duration> {
-        let proposal = Proposal {
-            stamp: Stamp {
-                mesh_time_ms: START_MS,
-                wall_ms: START_MS,
-            },
-            origin: Origin {
-                actor: "bench".into(),
-                node: NodeId(1),
-                ..Origin::default()
-            },
-            conditions: Conditions::default(),
-            command,
-        };
-        let entry = Entry::Command(Box::new(proposal));
-        let start = Instant::now();
-        let applied = sm::apply(&mut self.state, &entry);
-        let took = start.elapsed();
-        match applied.answer {
-            Answer::Recorded(recorded) if matches!(recorded.unit.outcome, Outcome::Applied { .. }) => Ok(took),
-            other => Err(refused(format!("{other:?}"))),
-        }
-    }
-}
-
-fn refused(why: impl ToString) -> Error {
-    Error::Worthless(format!("the state refused: {}", why.to_string()))
-}
-
-fn init() -> Result<Command> {
-    let init = InitMesh {
-        mesh: MeshId::new("bench").map_err(refused)?,
-        cluster: ClusterId::new("c1").map_err(refused)?,
-        timeline: TimelineId(1),
-        settings: Overrides::new(),
-        feature_level: sm::FEATURE_LEVEL,
-    };
-    Ok(init.into())
-}
-
-fn peer(number: usize) -> Result<PeerId> {
-    PeerId::new(&format!("peer-{number:05}")).map_err(refused)
-}
-
-fn register(number: usize) -> Result<Command> {
-    let spec = PeerSpec {
-        cluster: ClusterId::new("c1").map_err(refused)?,
-        role: "worker".into(),
-        region: "eu".into(),
-        zone: format!("zone-{}", number % 3),
-        endpoints: vec!["127.0.0.1:9000".into()],
-        labels: Attributes::new(),
-        metadata: Attributes::new(),
-        weight: 100,
-    };
-    Ok(RegisterPeer {
-        id: peer(number)?,
-        spec,
-    }
-    .into())
 }
 
 fn table(plan: Plan, rows: &[(String, Vec<Duration>)]) -> String {

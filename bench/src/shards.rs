@@ -93,7 +93,7 @@ pub fn run(plan: Plan, say: impl Fn(&str)) -> Result<String> {
             bearer: format!("Bearer {}", mesh.processes().info().tokens.admin),
         };
         say(&format!("{} namespaces of {} shards", plan.namespaces, plan.shards));
-        make(plan, &asks, &Link::open(&tls, &leader).await?).await?;
+        create_namespaces(&mesh, plan.namespaces, plan.shards).await?;
         // A node closes connections on which nothing is asked for a while.
         let links = open(&tls, &leader).await?;
         let mut rows = Vec::new();
@@ -243,15 +243,17 @@ async fn open(tls: &Arc<api_client::TlsConnect>, endpoint: &api_client::Endpoint
 }
 
 /// Makes the namespaces, and waits until each has all its shards.
-async fn make(plan: Plan, asks: &Asks, link: &Link) -> Result<()> {
+pub(crate) async fn create_namespaces(mesh: &Mesh, namespaces: usize, shards: u32) -> Result<()> {
+    let (tls, leader) = mesh.leader().await?;
+    let (link, admin) = (&Link::open(&tls, &leader).await?, &mesh.admin()?);
     let make = |number: usize| async move {
         let request = CreateNamespaceRequest {
             id: namespace(number),
-            shards: plan.shards,
+            shards,
             ..Default::default()
         };
         let path = "/meshkit.v1.NamespaceService/CreateNamespace";
-        let made: Namespace = link.unary(path, asks.target.request(request)).await.map_err(refused)?;
+        let made: Namespace = link.unary(path, admin.request(request)).await.map_err(refused)?;
         let (start, mut version) = (Instant::now(), 0);
         loop {
             let request = GetOperationRequest {
@@ -260,7 +262,7 @@ async fn make(plan: Plan, asks: &Asks, link: &Link) -> Result<()> {
                 timeout: Some(prost_types::Duration { seconds: 5, nanos: 0 }),
             };
             let path = "/meshkit.v1.OperationService/GetOperation";
-            let operation: Operation = link.unary(path, asks.target.request(request)).await.map_err(refused)?;
+            let operation: Operation = link.unary(path, admin.request(request)).await.map_err(refused)?;
             if operation.finished_at.is_some() {
                 return Ok(());
             }
@@ -272,7 +274,7 @@ async fn make(plan: Plan, asks: &Asks, link: &Link) -> Result<()> {
             }
         }
     };
-    futures::stream::iter((0..plan.namespaces).map(make))
+    futures::stream::iter((0..namespaces).map(make))
         .buffer_unordered(MAKING)
         .try_for_each(|()| async { Ok(()) })
         .await
