@@ -760,7 +760,7 @@ async fn where_the_peers_are_not_listed_that_is_said() {
     }
 }
 
-/// What comes back from a drain gets nothing by itself.
+/// The note explains how the peer gets shards again.
 #[tokio::test]
 async fn a_peer_that_is_undrained_and_owns_nothing_is_told_of() {
     let peer = Peer {
