@@ -59,7 +59,7 @@ impl Default for Limits {
 pub struct Committed {
     /// Its log index.
     pub log_index: u64,
-    /// What came of it.
+    /// The result of applying it.
     pub answer: Answer,
 }
 

@@ -16,7 +16,7 @@ use crate::state::health::Health;
 use crate::types::Endpoint;
 
 impl Handle {
-    /// What this node knows of its own fitness.
+    /// Returns this node's own health.
     pub fn health(&self) -> &Arc<Health> {
         &self.node.soundness.health
     }

@@ -20,14 +20,14 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
 /// Between two rounds over all members that are known.
 const PAUSE: Duration = Duration::from_millis(300);
 
-/// What a node needs to join.
+/// The parameters of a join request.
 #[derive(Clone)]
 pub struct JoinRequest {
-    /// What its token proves it by.
+    /// The secret from its join token.
     pub secret: Vec<u8>,
     /// Members, and where their node-to-node ports are. Only they are spoken to before this node has a membership.
     pub members: Vec<(NodeId, String)>,
-    /// Where this node is to be reached.
+    /// This node's endpoint.
     pub own: Endpoint,
 }
 
@@ -61,7 +61,7 @@ pub enum JoinError {
     /// No leader answered in time. Asking again is right.
     #[error("no leader took this node in in time; last: {last}")]
     Late {
-        /// What the last attempt came to.
+        /// The result of the last attempt.
         last: String,
     },
     /// The node has stopped itself.
@@ -89,7 +89,7 @@ async fn rounds(pool: &Pool, pins: &Pins, request: &JoinRequest, deadline: Insta
     let mut last = "nobody was asked".to_owned();
     loop {
         let mut left = known.clone();
-        // Whoever is said to lead is asked next, and nobody twice in a round: two nodes may take each other for it.
+        // Ask the reported leader next, but no node twice in a round: two nodes may name each other as leader.
         let mut named = None;
         while let Some((node, raft)) = named.take().or_else(|| left.pop_first()) {
             if Instant::now() >= deadline {
@@ -124,7 +124,7 @@ async fn rounds(pool: &Pool, pins: &Pins, request: &JoinRequest, deadline: Insta
 
 enum Heard {
     In(Vec<(u64, Endpoint)>),
-    /// Who leads, and its node-to-node port.
+    /// The leader, and its node-to-node port.
     Leader(u64, String),
     Nothing(String),
 }
@@ -166,7 +166,7 @@ async fn ask_one(
     }
 }
 
-/// Whether who was refused so may be let in a moment later, or by another.
+/// Returns true if a retry, or another member, may admit the node after this refusal.
 fn passes(code: RefusalCode) -> bool {
     match code {
         RefusalCode::TooMany | RefusalCode::WrongTarget | RefusalCode::NotPinned | RefusalCode::NotAMember => true,

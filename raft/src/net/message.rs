@@ -203,18 +203,18 @@ pub struct Vitals {
     pub digest: Option<Hash>,
     /// The last revision that it has applied; 0 while it is being rebuilt, since it has no vote until then.
     pub revision: u64,
-    /// What is left on its disk. `None` before it was measured.
+    /// The free space on its disk. `None` before it was measured.
     pub free_bytes: Option<u64>,
-    /// Whether that is too little.
+    /// True if the free space is too low.
     pub short: bool,
-    /// What it has found to be wrong with its own state.
+    /// The damage that it has found in its own state.
     pub corrupt: Option<String>,
 }
 
 /// Why a cluster does not take a node in.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash, Serialize, Deserialize)]
 pub enum JoinRefusal {
-    /// Nobody invited it, or the secret is another.
+    /// The node was not invited, or its secret is wrong.
     TokenInvalid,
     /// The token's time is over.
     TokenExpired,
@@ -224,7 +224,7 @@ pub enum JoinRefusal {
     MemberExists,
     /// The node was removed for good.
     NodeRemoved,
-    /// What it sent makes no sense.
+    /// The request is malformed.
     Malformed,
 }
 

@@ -12,7 +12,7 @@ use crate::net::Identity;
 
 /// Identity, settings and environment of a node.
 pub struct Boot {
-    /// Who it is.
+    /// The node's identity.
     pub identity: Identity,
     /// Settings.
     pub config: Config,
@@ -24,7 +24,7 @@ pub struct Boot {
     pub clock: Arc<dyn Clock>,
     /// How it reaches other nodes.
     pub dial: Arc<dyn Dial>,
-    /// Where other nodes reach it.
+    /// The endpoint that other nodes connect to.
     pub listen: Box<dyn Listen>,
     /// All randomness of consensus follows from this. Random in production.
     pub seed: u64,

@@ -24,7 +24,7 @@ const ADDRESS_BYTES_MAX: usize = 261;
 /// Longer secrets are not looked at.
 const SECRET_BYTES_MAX: usize = 64;
 
-/// Whether a node is to be added: true for a new one, false for one that is a member with the same endpoints.
+/// Returns true if the node is new, and false if it is already a member with the same endpoints.
 ///
 /// # Errors
 /// [`Error::Membership`]: there is a member with its id and other endpoints, or it was removed for good.

@@ -33,7 +33,7 @@ pub(crate) struct Shared {
     /// The last entry whose effects are flushed.
     pub(super) durable: Mutex<Option<LogId>>,
     pub(super) flushing: AtomicBool,
-    /// Whether openraft was told of a snapshot, so that it may be asked for one.
+    /// True if openraft was told of a snapshot, so that it may be asked for one.
     pub(super) has_snapshot: AtomicBool,
     /// The nodes that are sent snapshots of this state.
     pub rebuilds: Arc<Rebuilds>,
@@ -52,12 +52,12 @@ impl Shared {
         generation
     }
 
-    /// Notes that a generation's rows are to be removed once nobody holds it.
+    /// Notes that a generation's rows are to be removed once no reader holds it.
     pub(crate) fn retire(&self, generation: &Arc<Generation>) {
         self.retired.lock().push((generation.0, Arc::downgrade(generation)));
     }
 
-    /// Removes the rows of generations that nobody holds any more.
+    /// Removes the rows of generations that no reader holds any more.
     pub(crate) fn forget_retired(&self) -> Result<(), EngineError> {
         let gone: Vec<u32> = {
             let mut retired = self.retired.lock();

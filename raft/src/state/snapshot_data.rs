@@ -37,7 +37,7 @@ impl std::fmt::Debug for SnapshotData {
 }
 
 /// Makes openraft's snapshots: flushes the state store, so that the log may be purged up to what
-/// was applied before. No content is read for it: that is done when somebody needs it.
+/// was applied before. No content is read for it: that is done on demand.
 pub struct Builder {
     pub(crate) shared: Arc<Shared>,
     pub(crate) meta: SnapshotMeta,

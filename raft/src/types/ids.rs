@@ -4,7 +4,7 @@ use openraft::impls::leader_id_std;
 use openraft::vote::RaftLeaderId;
 use serde::{Deserialize, Serialize};
 
-/// Where a node is to be reached.
+/// A node's addresses.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Endpoint {
     /// Node-to-node port, `host:port`.

@@ -27,7 +27,7 @@ impl fmt::Display for Command {
     }
 }
 
-/// What apply answers to the proposer on the same node.
+/// The result of apply, for the proposer on the same node.
 #[derive(Clone, Debug, Default)]
 pub struct Reply(pub(crate) Option<statemachine::Answer>);
 

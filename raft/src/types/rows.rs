@@ -8,7 +8,7 @@ use super::ids::{Endpoint, LogId, Membership, StoredMembership, Vote, log_id};
 /// No term, log index or node id is larger. Leaves room to count on from any of them.
 pub(crate) const NUMBER_MAX: u64 = 1 << 62;
 
-/// Refuses numbers that nobody can have counted up to.
+/// Refuses numbers that no counter can have reached.
 fn bounded<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
     let number = u64::deserialize(from)?;
     if number > NUMBER_MAX {

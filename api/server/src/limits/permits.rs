@@ -180,7 +180,7 @@ impl PermitPools {
         self.watches.take(principal, "watches", 1_000)
     }
 
-    /// A permit for what is done for nobody in particular: health checks, and reading refused bodies away.
+    /// Returns a permit for work without a principal: health checks, and discarding refused bodies.
     ///
     /// # Errors
     /// `resource_exhausted`.

@@ -96,9 +96,9 @@ impl Pipeline {
 /// A page that is no RPC.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SystemPage {
-    /// Whether the process answers.
+    /// Liveness: the process responds.
     Live,
-    /// Whether there is a leader and a state to show.
+    /// Readiness: there is a leader, and a state to serve.
     Ready,
     /// Prometheus' text form.
     Metrics,
