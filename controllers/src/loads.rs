@@ -1,14 +1,17 @@
 //! The leader's one estimate of load, shared by all loops and the API.
 
+mod guarded;
+
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use raft::{Error, Handle, Threads, View};
 use statemachine::{
-    load::{Estimator, Loads, Scorers, Snapshots},
+    load::{Loads, Scorers, Snapshots},
     presence::Reports,
 };
 
+use self::guarded::GuardedEstimator;
 use crate::presence::Hearing;
 
 /// A state of the mesh, with the loads at exactly that state.
@@ -24,6 +27,8 @@ pub struct CurrentLoads {
     pub recent: Arc<Loads>,
     /// Loads averaged over minutes.
     pub smoothed: Arc<Loads>,
+    /// The scorers behind these loads. After a panic, all but the built-in ones are suspended.
+    pub scorers: Arc<Scorers>,
 }
 
 /// Estimates load on demand while this node leads. Clones share the estimates.
@@ -39,7 +44,7 @@ pub struct LoadTracker {
 /// The soft state of one leadership.
 #[derive(Default)]
 struct TermState {
-    estimator: Arc<tokio::sync::Mutex<Estimator>>,
+    estimator: Arc<tokio::sync::Mutex<GuardedEstimator>>,
     latest: Mutex<Snapshots>,
 }
 
@@ -56,22 +61,19 @@ impl LoadTracker {
         }
     }
 
-    /// Samples the latest reports against the newest state. See [`Estimator::observe`] for the cost.
+    /// Samples the latest reports against the newest state. See [`statemachine::load::Estimator::observe`] for the cost.
     ///
     /// # Errors
-    /// This node does not lead, or a scorer panicked.
+    /// This node does not lead.
     pub async fn current(&self) -> Result<CurrentLoads, Error> {
         let term = self.term();
-        let mut guard = Arc::clone(&term.estimator).lock_owned().await;
+        let mut estimator = Arc::clone(&term.estimator).lock_owned().await;
         // Reports first: none may describe a later state than the view.
         let reports = self.hearing.reports().unwrap_or_default();
         let (view, now_ms) = (self.handle.view(), self.handle.mesh_time_ms()?);
         let scorers = Arc::clone(&self.scorers);
         let observe = move || {
-            // If a scorer panics, the next call starts afresh instead of from a half-updated estimator.
-            let mut estimator = std::mem::take(&mut *guard);
-            let snapshots = estimator.observe(&view.state().mesh, &reports, &scorers, now_ms);
-            *guard = estimator;
+            let (snapshots, scorers) = estimator.observe(&view.state().mesh, &reports, &scorers, now_ms);
             term.latest.lock().clone_from(&snapshots);
             let Snapshots { recent, smoothed } = snapshots;
             CurrentLoads {
@@ -80,6 +82,7 @@ impl LoadTracker {
                 reports,
                 recent,
                 smoothed,
+                scorers,
             }
         };
         match self.threads {
@@ -92,7 +95,6 @@ impl LoadTracker {
     }
 
     /// Returns the newest state with its smoothed loads, or with none if they cannot be estimated.
-    /// A broken scorer must not stop repairs.
     pub(crate) async fn for_placement(&self) -> (View, Arc<Loads>) {
         match self.current().await {
             Ok(current) => (current.view, current.smoothed),

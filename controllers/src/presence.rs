@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use raft::Error;
 use statemachine::{
     Change, Conditions, MeshState, ObservePeers, Outcome, PeerId, Request,
+    load::Loads,
     plan::hand_over,
     presence::{Findings, Heard, Known, MassSilence, Out, Report, Reports, Table, Terms},
     record::{Health, Record},
@@ -94,9 +95,9 @@ impl Hearing {
 
     /// Returns true if a peer owns shards and none of them can move to another peer.
     #[must_use]
-    pub fn hand_over_is_stuck(&self, mesh: &MeshState, peer: &PeerId) -> bool {
+    pub fn hand_over_is_stuck(&self, mesh: &MeshState, loads: &Loads, peer: &PeerId) -> bool {
         let reports = self.reports().unwrap_or_default();
-        hand_over::is_stuck(mesh, peer, |other| Some(reports.get(other)?.report.condition))
+        hand_over::is_stuck(mesh, loads, peer, |other| Some(reports.get(other)?.report.condition))
     }
 
     /// Returns true if a peer that is about to stop owns a shard or is the target of a move.

@@ -158,19 +158,19 @@ impl RebalancerHandle {
             reports,
             recent,
             smoothed,
+            scorers,
         } = self.tracker.current().await?;
         let now = Stamp {
             mesh_time_ms: now_ms,
             wall_ms: self.node.clock.wall_ms(),
         };
-        let tracker = self.tracker.clone();
         let work = move || {
             work(&Observation {
                 mesh: &view.state().mesh,
                 reports: &reports,
                 recent: &recent,
                 smoothed: &smoothed,
-                scorers: tracker.scorers(),
+                scorers: &scorers,
                 now,
             })
         };

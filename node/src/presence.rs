@@ -3,7 +3,7 @@
 use api_server::ports::{self, Beat};
 use controllers::Hearing;
 use statemachine::presence::{Heard, Known, MassSilence, Report};
-use statemachine::{MeshState, PeerId};
+use statemachine::{MeshState, PeerId, load::Loads};
 
 /// What this node hears of peers, for the API.
 pub struct Presence(pub Hearing);
@@ -21,8 +21,8 @@ impl ports::Presence for Presence {
         self.0.of(peers)
     }
 
-    fn hand_over_is_stuck(&self, mesh: &MeshState, peer: &PeerId) -> bool {
-        self.0.hand_over_is_stuck(mesh, peer)
+    fn hand_over_is_stuck(&self, mesh: &MeshState, loads: &Loads, peer: &PeerId) -> bool {
+        self.0.hand_over_is_stuck(mesh, loads, peer)
     }
 
     fn mass_silence(&self) -> Option<MassSilence> {

@@ -43,8 +43,14 @@ pub const FREE: &[(&str, &str)] = &[
     ("leader.transfer", "changes who leads, and is taken back by itself"),
     ("node.log-level", "ends by itself"),
     ("operations.cancel", "leaves things as they are"),
-    ("peers.register", "takes nothing from anybody"),
-    ("peers.patch", "leaves every shard where it is"),
+    (
+        "peers.register",
+        "adds capacity; `rebalance.newcomers` decides if filling the peer needs approval",
+    ),
+    (
+        "peers.patch",
+        "moves shards only through plans, which `rebalance.mode` and `rebalance.newcomers` govern",
+    ),
     ("peers.cordon", "leaves every shard where it is"),
     ("peers.uncordon", "puts a peer back into service"),
     ("peers.undrain", "puts a peer back into service"),

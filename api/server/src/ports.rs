@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use raft::env::ConnInfo;
 use statemachine::{
     MeshState, NamespaceId, PeerId, Refusal, Rejection,
-    load::Snapshots,
+    load::{Loads, Snapshots},
     presence::{Heard, Known, MassSilence, Report},
     rebalance::control::Explanation,
     record::PlanBody,
@@ -45,7 +45,7 @@ pub trait Presence: Send + Sync + 'static {
     fn heard(&self, peers: &[PeerId]) -> Vec<Option<Heard>>;
 
     /// Returns true if the peer owns shards and none of them can move to another peer.
-    fn hand_over_is_stuck(&self, mesh: &MeshState, peer: &PeerId) -> bool;
+    fn hand_over_is_stuck(&self, mesh: &MeshState, loads: &Loads, peer: &PeerId) -> bool;
 
     /// Why none of the peers that stay is declared dead at the moment, if anything keeps this node from it.
     fn mass_silence(&self) -> Option<MassSilence>;

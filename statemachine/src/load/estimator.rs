@@ -85,6 +85,7 @@ impl Estimator {
         }
         let fitness = self.sample_fitness(&peers, &scorers);
         let ramps = shares::ramps(mesh, now_ms);
+        let trigger_percent = mesh.settings().rebalance_trigger_percent;
         let [mut recent, mut smoothed] = [Horizon::Recent, Horizon::Smoothed].map(|horizon| {
             let mixes = self
                 .pools
@@ -96,7 +97,7 @@ impl Estimator {
             if changed || mixes != points.mixes {
                 *points = Points::of(mixes, &self.series, &self.ownership, &self.pools, horizon);
             }
-            self.snapshot(&peers, &fitness, &ramps, horizon)
+            self.snapshot(&peers, &fitness, &ramps, trigger_percent, horizon)
         });
         for (smoothed, recent) in smoothed.peers.iter_mut().zip(&recent.peers) {
             let load = Estimate {
@@ -147,6 +148,7 @@ impl Estimator {
         inputs: &[PeerInput<'_>],
         fitness: &Fitness,
         ramps: &BTreeMap<&PeerId, u64>,
+        trigger_percent: u64,
         horizon: Horizon,
     ) -> Loads {
         let peers = inputs.iter().enumerate().map(|(index, input)| PeerLoad {
@@ -166,6 +168,7 @@ impl Estimator {
                 &mut peers,
                 &indexes,
                 &shares::capacities(&sharing, mix, &self.series, horizon),
+                trigger_percent,
             );
             let unheard = sharing
                 .iter()
@@ -174,6 +177,9 @@ impl Estimator {
                 unheard: unheard.count() as u32,
                 ..mix.pool(members.iter().map(|peer| inputs[*peer].shards).sum())
             };
+            if pool.unit == LoadUnit::Shards {
+                pool.not_reporting = self.not_reporting(inputs, &indexes);
+            }
             pool.scorers.extend(lowering.clone());
             pools.push(pool);
         }
@@ -183,6 +189,17 @@ impl Estimator {
             namespace_pools: Arc::clone(&self.pools.of_namespace),
             shards: Arc::clone(&points.shards),
         }
+    }
+
+    /// Returns the owners among a pool's sharing peers that lack a figure which another owner reports.
+    fn not_reporting(&self, inputs: &[PeerInput<'_>], sharing: &[usize]) -> BTreeSet<PeerId> {
+        let owners = || sharing.iter().copied().filter(|peer| inputs[*peer].shards > 0);
+        let figures = self.series.values().map(|series| &series.figures);
+        figures
+            .filter(|figures| owners().any(|peer| figures[peer].valid().is_some()))
+            .flat_map(|figures| owners().filter(move |peer| figures[*peer] == Figure::Missing))
+            .map(|peer| inputs[peer].peer.id.clone())
+            .collect()
     }
 
     /// Returns a peer's load, still without its shares.

@@ -2,7 +2,10 @@
 //!
 //! Loads and shares are in *points*. [`Pool::display`] converts points to the unit that operators see.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use crate::{
     NamespaceId, PeerId,
@@ -22,6 +25,8 @@ pub struct Pool {
     pub scorers: BTreeMap<String, u64>,
     /// The number of live peers that this leader has not heard yet. The load of their shards is a guess.
     pub unheard: u32,
+    /// The owners that make the pool count shards, because they report no load while others do.
+    pub not_reporting: BTreeSet<PeerId>,
     /// The exchange rate: so many points equal so many of `unit`.
     pub(super) rate: (u128, u128),
 }

@@ -24,7 +24,7 @@ pub(super) struct LastMove {
 pub(super) struct Changes {
     /// True if a peer or a namespace changed.
     pub records: bool,
-    /// True if a shard has another owner.
+    /// True if a shard is new or has another owner.
     pub owners: bool,
     /// Namespaces that were deleted, and perhaps created again.
     pub deleted: Vec<NamespaceId>,
@@ -70,6 +70,7 @@ impl Ownership {
             let owner = owner.map_or(NO_OWNER, |owner| index_of(&self.peers, owner));
             let owners = self.owners.entry(id.namespace.clone()).or_default();
             let index = id.index as usize;
+            changes.owners |= index >= owners.len();
             owners.resize(owners.len().max(index + 1), NO_OWNER);
             let previous = std::mem::replace(&mut owners[index], owner);
             if previous == owner {

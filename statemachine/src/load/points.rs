@@ -86,8 +86,8 @@ impl Mix {
         Pool {
             unit,
             scorers: terms.chain(count).collect(),
-            unheard: 0,
             rate,
+            ..Pool::default()
         }
     }
 

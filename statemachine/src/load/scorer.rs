@@ -17,6 +17,7 @@ pub const FITNESS_MIN: u64 = 500;
 ///
 /// A scorer counts while the setting `rebalance.weight.<name>` is above 0. The leader calls it for every peer
 /// about once a second, so it must be fast and must not block.
+/// If it panics, the leader uses only the built-in scorers for a minute, and makes no automatic plan for load.
 pub trait Scorer: Send + Sync + 'static {
     /// Returns the name in the scorer's weight setting.
     fn name(&self) -> &str;
@@ -95,11 +96,18 @@ pub enum RegisterError {
 
 /// The scorers of a node. The default has the built-in ones: `count`, `load`, `backlog`, `latency` and `errors`.
 #[derive(Clone)]
-pub struct Scorers(BTreeMap<String, Arc<dyn Scorer>>);
+pub struct Scorers {
+    active: BTreeMap<String, Arc<dyn Scorer>>,
+    /// The names of registered scorers that must not be called.
+    suspended: Vec<String>,
+}
 
 impl Default for Scorers {
     fn default() -> Self {
-        Self(builtin::all().map(|scorer| (scorer.name().to_owned(), scorer)).into())
+        Self {
+            active: builtin::all().map(|scorer| (scorer.name().to_owned(), scorer)).into(),
+            suspended: Vec::new(),
+        }
     }
 }
 
@@ -116,24 +124,40 @@ impl Scorers {
     /// The name is not valid, or is taken.
     pub fn register(&mut self, scorer: impl Scorer) -> Result<(), RegisterError> {
         let name = scorer.name().to_owned();
-        if self.0.contains_key(&name) {
+        if self.names().any(|taken| taken == name) {
             return Err(RegisterError::NameTaken(name));
         }
         if weighted_scorer(&format!("rebalance.weight.{name}")).is_none() {
             return Err(RegisterError::InvalidName(name));
         }
-        self.0.insert(name, Arc::new(scorer));
+        self.active.insert(name, Arc::new(scorer));
         Ok(())
     }
 
-    /// Returns the scorers' names, in order.
+    /// Returns the scorers' names in order, the suspended ones last.
     pub fn names(&self) -> impl Iterator<Item = &str> {
-        self.0.keys().map(String::as_str)
+        self.active.keys().chain(&self.suspended).map(String::as_str)
+    }
+
+    /// Returns a copy in which all but the built-in scorers are suspended.
+    #[must_use]
+    pub fn built_in_only(&self) -> Self {
+        let active = Self::default().active;
+        let others = self.names().filter(|name| !active.contains_key(*name));
+        let suspended = others.map(str::to_owned).collect();
+        Self { active, suspended }
+    }
+
+    /// Returns the names of the suspended scorers whose weight is above 0.
+    #[must_use]
+    pub fn suspended(&self, settings: &Settings) -> Vec<&str> {
+        let names = self.suspended.iter().map(String::as_str);
+        names.filter(|name| settings.scorer_weight(name) > 0).collect()
     }
 
     /// Returns the scorers whose weight is above 0.
     pub(super) fn weighted(&self, settings: &Settings) -> Vec<WeightedScorer<'_>> {
-        let all = self.0.iter().map(|(name, scorer)| WeightedScorer {
+        let all = self.active.iter().map(|(name, scorer)| WeightedScorer {
             name,
             scorer: &**scorer,
             weight: settings.scorer_weight(name),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{
-    PeerLoad,
+    FITNESS_FULL, PeerLoad,
     figures::{PeerInput, positive_median},
     loads::scale,
     points::Mix,
@@ -59,16 +59,16 @@ pub(super) fn capacities(
 }
 
 /// Sets the shares of a pool's sharing peers, which are indexes into `peers` with one capacity each.
-pub(super) fn assign(peers: &mut [PeerLoad], sharing: &[usize], capacities: &[u64]) {
+pub(super) fn assign(peers: &mut [PeerLoad], sharing: &[usize], capacities: &[u64], trigger_percent: u64) {
     let load = sharing
         .iter()
         .fold(0_u64, |sum, peer| sum.saturating_add(peers[*peer].load));
     let shards: u64 = sharing.iter().map(|peer| peers[*peer].shards).sum();
-    let fit = sharing
+    let members = sharing
         .iter()
         .zip(capacities)
-        .map(|(peer, capacity)| capacity.max(&1) * peers[*peer].fitness.max(FITNESS_FLOOR));
-    let fit: Vec<u64> = fit.collect();
+        .map(|(peer, capacity)| (&peers[*peer], *capacity.max(&1)));
+    let fit = fit_capacities(&Vec::from_iter(members), load, trigger_percent);
     let total = fit.iter().copied().map(u128::from).sum();
     let mut ramped = Vec::new();
     for (peer, capacity) in sharing.iter().zip(&fit) {
@@ -84,6 +84,21 @@ pub(super) fn assign(peers: &mut [PeerLoad], sharing: &[usize], capacities: &[u6
     for (peer, share) in sharing.iter().zip(divide(load, &ramped)) {
         peers[*peer].share = share;
     }
+}
+
+/// Multiplies each peer's capacity by its fitness. A peer that is beyond the trigger even at full fitness counts as fit.
+///
+/// Overload makes a peer slow. A smaller share would count the overload twice, and a plan would nearly empty the peer.
+fn fit_capacities(members: &[(&PeerLoad, u64)], pool_load: u64, trigger_percent: u64) -> Vec<u64> {
+    let lower = |(peer, capacity): &(&PeerLoad, u64)| capacity * peer.fitness.max(FITNESS_FLOOR);
+    let total: u128 = members.iter().map(lower).map(u128::from).sum();
+    let fit = members.iter().map(|member @ (peer, capacity)| {
+        let (full, lowered) = (capacity * FITNESS_FULL, lower(member));
+        let share_if_fit = scale(pool_load, full.into(), total - u128::from(lowered) + u128::from(full));
+        let is_overloaded = scale(peer.load, 100, share_if_fit.into()) > 100 + trigger_percent;
+        if is_overloaded { full } else { lowered }
+    });
+    fit.collect()
 }
 
 /// Divides `whole` in proportion to `weights`.

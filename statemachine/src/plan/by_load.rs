@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     MeshState, PeerId,
-    load::{Loads, preferred_region},
+    load::Loads,
     record::{Namespace, NamespaceSpec, Shard, ShardStatus},
 };
 
@@ -27,20 +27,13 @@ pub(super) fn heaviest_first(shards: &mut [&Shard], loads: &Loads) {
 pub fn first_layout(mesh: &MeshState, namespace: &Namespace, loads: &Loads) -> Layout {
     let spec = &namespace.spec;
     let all = Members::of(mesh, spec).keeping(&about_to_drain(mesh));
-    let region = preferred_region(spec).filter(|region| all.members.iter().any(|member| member.region == *region));
-    let owners = |members: &Members| {
-        let takers = members.members.iter().filter(|member| member.takes);
-        takers
-            .filter(|member| region.is_none_or(|region| member.region == region))
-            .count()
-    };
     let ready = ready(all.clone(), loads);
     let has_room = |peer: &PeerId| loads.peer(peer).is_none_or(|peer| !peer.overloaded);
     let with_room = ready.clone().taking_only(has_room);
     // A whole namespace on a minority of the peers would overload those instead.
-    let members = if owners(&with_room) * 2 > owners(&ready) {
+    let members = if with_room.possible_owners(spec) * 2 > ready.possible_owners(spec) {
         with_room
-    } else if owners(&ready) > 0 {
+    } else if ready.possible_owners(spec) > 0 {
         ready
     } else {
         all.taking_only(|peer| Readiness::of(loads, peer) != Readiness::Stopping)

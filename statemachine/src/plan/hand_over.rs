@@ -4,10 +4,10 @@
 
 use std::collections::BTreeSet;
 
-use super::shards::{about_to_drain, somebody_takes};
+use super::shards::{Members, about_to_drain};
 use crate::{
     MeshState, PeerId,
-    load::Loads,
+    load::{Exclusion, Loads, preferred_region},
     presence::Condition,
     record::{NamespacePhase, ShardId, ShardStatus},
 };
@@ -21,16 +21,28 @@ pub(super) fn is_handing_over(loads: &Loads, peer: &PeerId) -> bool {
 
 /// Returns true if a peer owns shards and none of them can move, so that it would wait in vain.
 ///
-/// `condition` returns another peer's latest condition. The search ends at the first shard that can move.
+/// `condition` returns another peer's latest condition, which may be newer than `loads`.
+/// The search ends at the first shard that can move.
 #[must_use]
-pub fn is_stuck(mesh: &MeshState, peer: &PeerId, condition: impl Fn(&PeerId) -> Option<Condition>) -> bool {
-    let mut excluded = about_to_drain(mesh);
-    let ids = mesh.peers_after(None).map(|other| &other.id);
-    excluded.extend(ids.filter(|id| condition(id).is_some_and(|condition| condition != Condition::Ready)));
+pub fn is_stuck(
+    mesh: &MeshState,
+    loads: &Loads,
+    peer: &PeerId,
+    condition: impl Fn(&PeerId) -> Option<Condition>,
+) -> bool {
     if mesh.shards_owned(peer) == 0 || mesh.moving().any(|shard| shard.owner.as_ref() == Some(peer)) {
         return false;
     }
-    let mut tried_selectors = BTreeSet::new();
+    let about_to_drain = about_to_drain(mesh);
+    let takes = |other: &PeerId| {
+        other != peer
+            && !about_to_drain.contains(other)
+            && condition(other).is_none_or(|condition| condition == Condition::Ready)
+            && loads
+                .peer(other)
+                .is_none_or(|load| load.exclusion != Some(Exclusion::Unfit))
+    };
+    let mut tried = BTreeSet::new();
     let mut after = None;
     loop {
         let next = mesh
@@ -39,8 +51,10 @@ pub fn is_stuck(mesh: &MeshState, peer: &PeerId, condition: impl Fn(&PeerId) -> 
         let Some(namespace) = next.and_then(|shard| mesh.namespace(&shard.id.namespace)) else {
             return true;
         };
-        let is_untried = namespace.phase != NamespacePhase::Deleting && tried_selectors.insert(&namespace.spec.peers);
-        if is_untried && somebody_takes(mesh, &namespace.id, peer, &excluded) {
+        let spec = &namespace.spec;
+        let is_untried =
+            namespace.phase != NamespacePhase::Deleting && tried.insert((&spec.peers, preferred_region(spec)));
+        if is_untried && Members::of(mesh, spec).taking_only(takes).possible_owners(spec) > 0 {
             return false;
         }
         after = Some(ShardId {

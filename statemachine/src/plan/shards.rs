@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::drain_peers;
 use crate::{
     MeshState, NamespaceId, PeerId,
+    load::preferred_region,
     record::{Health, NamespaceSpec, Peer, PeerStatus, SelectedState, Shard, ShardStatus, StrategyKind},
     selector::Selector,
     strategy::{self, Locality, Map, Member, Pinned, Rendezvous, Ring},
@@ -79,6 +80,20 @@ impl Members {
             member.takes |= peers.contains(&id);
         }
         self
+    }
+
+    /// Returns the region that new owners have to be in: the namespace's preferred one, if a member is there.
+    pub(super) fn owner_region<'s>(&self, spec: &'s NamespaceSpec) -> Option<&'s str> {
+        preferred_region(spec).filter(|region| self.members.iter().any(|member| member.region == *region))
+    }
+
+    /// Returns the number of members that may become owners.
+    pub(super) fn possible_owners(&self, spec: &NamespaceSpec) -> usize {
+        let region = self.owner_region(spec);
+        let takers = self.members.iter().filter(|member| member.takes);
+        takers
+            .filter(|member| region.is_none_or(|region| member.region == region))
+            .count()
     }
 
     /// Where a peer stands in the list.

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::shards::Members;
 use crate::{
     MeshState, NamespaceId, PeerId,
-    load::{Exclusion, LoadUnit, Loads, PeerLoad, preferred_region, scale},
+    load::{Exclusion, LoadUnit, Loads, PeerLoad, scale},
     record::{NamespaceSpec, Shard, StrategyKind},
     strategy::Member,
 };
@@ -137,6 +137,8 @@ pub(super) struct Targets<'a, 'l> {
     /// True if the namespace's peers report load.
     pub is_measured: bool,
     spreads_over_zones: bool,
+    /// True if all members in the preferred region are about to stop. Only unserved shards then go to other regions.
+    is_region_stopping: bool,
     /// The best readiness of a member that may own shards.
     best: Readiness,
 }
@@ -153,8 +155,8 @@ impl<'a, 'l> Targets<'a, 'l> {
         let pool = loads.namespace_pool(namespace);
         let all = || members.ids.iter().zip(&members.members);
         let stays = |id| Readiness::of(loads, id) != Readiness::Stopping;
-        let region =
-            preferred_region(spec).filter(|region| all().any(|(id, member)| member.region == *region && stays(id)));
+        let preferred = members.owner_region(spec);
+        let region = preferred.filter(|region| all().any(|(id, member)| member.region == *region && stays(id)));
         let capacity = |id| {
             loads
                 .peer(id)
@@ -181,6 +183,7 @@ impl<'a, 'l> Targets<'a, 'l> {
             members,
             is_measured: pool.is_some_and(|pool| loads.pools()[pool].unit != LoadUnit::Shards),
             spreads_over_zones: spec.strategy == StrategyKind::Locality,
+            is_region_stopping: region != preferred,
             best: Readiness::Stopping,
         };
         let best = targets.takers().map(|(_, candidate)| candidate.readiness).min();
@@ -239,7 +242,7 @@ impl<'a, 'l> Targets<'a, 'l> {
 
     /// Returns the member that is emptiest with the shard. A holder of a copy goes first, if it stays within its band.
     pub fn choose(&self, shard: &Shard, is_served: bool) -> Option<usize> {
-        if self.best == Readiness::Stopping || (is_served && !self.best.takes()) {
+        if self.best == Readiness::Stopping || (is_served && (self.is_region_stopping || !self.best.takes())) {
             return None;
         }
         let load = self.projection.loads.shard(&shard.id);

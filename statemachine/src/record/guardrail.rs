@@ -215,6 +215,12 @@ rules! {
     Unrelieved: "unrelieved", Percent,
         "{peer} carries {measured} of its share although a plan should have left it at {limit}, so only overloaded peers give shards",
         "check that its reported load follows its shards and names the hottest, or run `mesh shards rebalance plan`";
+    ScorerFailed: "scorer_failed", Words("failed", "working"),
+        "a scorer panicked on the leader, so automatic plans for load are suspended",
+        "see the leader's log; fix the scorer, or reset its `rebalance.weight.*` setting";
+    LoadNotReported: "load_not_reported", Count,
+        "shards are balanced by count, because {peer} reports no load or capacity (owners that report none: {measured})",
+        "make every owner report its load and a capacity above 0; check with `mesh presence list`";
 }
 
 impl Guardrail {

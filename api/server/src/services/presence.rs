@@ -90,8 +90,9 @@ impl Api {
 
     /// Returns true if no shard is moving to the peer, and none can move away from it.
     fn hand_over_ended(&self, mesh: &MeshState, peer: &PeerId) -> bool {
+        let loads = self.core.rebalancer.loads().smoothed;
         mesh.shards_coming(peer) == 0
-            && (mesh.shards_owned(peer) == 0 || self.core.presence.hand_over_is_stuck(mesh, peer))
+            && (mesh.shards_owned(peer) == 0 || self.core.presence.hand_over_is_stuck(mesh, &loads, peer))
     }
 
     /// The peer that a heartbeat names, which has to be the caller.

@@ -24,6 +24,7 @@ use raft::{
 use serde_json::{Value, json};
 use statemachine::{
     InitMesh, MeshState, NodeId, Origin, PeerId, Refusal, TimelineId,
+    load::Loads,
     presence::{Heard, Known, MassSilence, Report, Table, Terms},
     record::Overrides,
 };
@@ -118,10 +119,10 @@ impl Presence for Listening {
         peers.iter().map(|peer| table.heard(peer).cloned()).collect()
     }
 
-    fn hand_over_is_stuck(&self, mesh: &MeshState, peer: &PeerId) -> bool {
+    fn hand_over_is_stuck(&self, mesh: &MeshState, loads: &Loads, peer: &PeerId) -> bool {
         let table = self.0.lock();
         let condition = |other: &PeerId| table.heard(other).map(|heard| heard.report.condition);
-        statemachine::plan::hand_over::is_stuck(mesh, peer, condition)
+        statemachine::plan::hand_over::is_stuck(mesh, loads, peer, condition)
     }
 
     fn mass_silence(&self) -> Option<MassSilence> {

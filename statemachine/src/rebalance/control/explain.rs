@@ -153,6 +153,8 @@ impl Control {
             ));
             guardrails.extend(next_move_waits_for(seen.mesh, plan));
         }
+        // Without the scorer, an overloaded peer may seem to be within its band.
+        guardrails.extend(seen.scorer_failure());
         guardrails.extend(shown.iter().filter_map(|peer| self.throttle(peer.pool?)));
         let (helped, for_all) = (draft.peers(), relief::mesh_guardrails(seen, &self.damping));
         let unheard = seen
@@ -199,8 +201,19 @@ impl Control {
             );
         }
         guardrails.extend(shown.iter().filter_map(|peer| planner::exclusion_guardrail(peer)));
+        guardrails.extend(shown.iter().filter_map(|peer| load_not_reported(seen.recent, peer)));
+        if relief::mode(seen) == RebalanceMode::Off {
+            // A hold time would promise a plan that never comes.
+            guardrails.retain(|guardrail| guardrail.rule != GuardrailRule::Hold);
+        }
         distinct(guardrails)
     }
+}
+
+/// Returns a guardrail if a peer's pool counts shards because some of its owners report no load.
+fn load_not_reported(loads: &Loads, peer: &PeerLoad) -> Option<Guardrail> {
+    let owners = &loads.pool(peer)?.not_reporting;
+    Some(Guardrail::new(GuardrailRule::LoadNotReported, owners.len() as u64, 0).for_peer(owners.first()?))
 }
 
 /// Converts a peer's points to the unit that operators see.

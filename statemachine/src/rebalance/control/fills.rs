@@ -56,6 +56,11 @@ impl Fills {
             );
         }
         limit_by_count(seen, &ready, &mut body);
+        // During a ramp, a share that is too small for the next shard is no obstacle: it still grows.
+        body.not_moved.retain(|obstacle| {
+            let ramp = obstacle.peer.as_ref().and_then(|peer| newcomers.ramp(seen, peer));
+            ramp.is_none() || !matches!(obstacle.rule, GuardrailRule::NoRoom | GuardrailRule::Gain)
+        });
         if body.moves.is_empty() {
             for peer in &ready {
                 let is_ramped = newcomers

@@ -22,6 +22,8 @@ const RELIEFS_KEPT_MS: u64 = 86_400_000;
 pub(super) fn rest_after(seen: &Observation<'_>, plan: &Plan) -> Option<Guardrail> {
     let rest_ms = seen.mesh.settings().rebalance_rest_ms;
     let rest_ms = match plan.state {
+        // All moves were skipped, so no load has to settle.
+        PlanState::Completed if plan.total > 0 && plan.progress().done == 0 => rest_ms.min(REST_AFTER_STOP_MS),
         PlanState::Completed => rest_ms,
         PlanState::Failed | PlanState::Cancelled | PlanState::Rejected => rest_ms.max(REST_AFTER_STOP_MS),
         PlanState::Pending | PlanState::Executing | PlanState::Stale => return None,

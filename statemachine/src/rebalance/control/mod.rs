@@ -14,6 +14,7 @@ mod newcomers;
 mod observation;
 mod publish;
 mod relief;
+mod replay;
 mod step;
 
 pub use self::{

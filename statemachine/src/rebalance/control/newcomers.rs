@@ -26,6 +26,18 @@ struct Attendance {
     restarted_ms: Option<u64>,
     /// True until this leader first judges a peer that was registered before its term.
     is_inherited: bool,
+    /// True if an operator cordoned or deselected the peer since it was last present. Neither takes its shards away.
+    was_excluded: bool,
+}
+
+impl Attendance {
+    fn mark_absent(&mut self, peer: &Peer, load: &PeerLoad) {
+        if self.is_inherited {
+            self.shards = load.shards;
+        }
+        self.was_excluded |= peer.status == PeerStatus::Cordoned || (load.pool.is_none() && load.shards > 0);
+        (self.is_present, self.is_inherited) = (false, false);
+    }
 }
 
 /// The mesh times of a newcomer's arrival.
@@ -77,7 +89,7 @@ impl Newcomers {
             let is_present =
                 peer.status == PeerStatus::Active && peer.health != Health::Unknown && !is_leaving(seen, peer);
             let Some(pool) = load.pool.filter(|_| is_present) else {
-                (attendance.is_present, attendance.is_inherited) = (false, false);
+                attendance.mark_absent(peer, load);
                 self.arrivals.remove(&peer.id);
                 continue;
             };
@@ -118,6 +130,7 @@ impl Newcomers {
                 shards: load.shards,
                 restarted_ms,
                 is_inherited: false,
+                was_excluded: false,
             };
         }
         self.follow_plans(seen);
@@ -272,6 +285,8 @@ impl PoolCounts {
         let lacks_shards = match before.is_inherited {
             // The previous leader may have failed before it stored the arrival.
             true => load.shards == 0,
+            // A weight that was raised meanwhile must not move shards past approvals, windows and cooldowns.
+            false if before.was_excluded => load.shards == 0 || load.shards < before.shards,
             false => {
                 load.shards < before.shards
                     || load.shards * self.weight * 4 < self.shards * u64::from(peer.spec.weight) * 3

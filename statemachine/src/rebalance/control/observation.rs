@@ -85,6 +85,12 @@ impl Observation<'_> {
             .collect()
     }
 
+    /// Returns a guardrail if the loads lack a weighted scorer because of a panic.
+    pub(super) fn scorer_failure(&self) -> Option<Guardrail> {
+        let suspended = self.scorers.suspended(self.mesh.settings());
+        (!suspended.is_empty()).then(|| Guardrail::new(GuardrailRule::ScorerFailed, 0, 0))
+    }
+
     /// Builds a request for a plan over all namespaces.
     pub(super) fn request(&self, goal: Goal, avoided: BTreeMap<PeerId, u64>) -> PlanRequest {
         PlanRequest {

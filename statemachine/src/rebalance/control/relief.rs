@@ -116,8 +116,13 @@ pub(super) fn mesh_guardrails(seen: &Observation<'_>, damping: &Damping) -> Vec<
         .or_else(|| others.find(|plan| history::touches(seen.mesh, plan, |peer| damping.is_due(peer))));
     let unknown = seen.unknown_scorers().len() as u64;
     let unknown = (unknown > 0).then(|| Guardrail::new(GuardrailRule::UnknownScorer, unknown, 0));
-    [unknown, pending.map(history::awaiting_approval), history::rest(seen)]
-        .into_iter()
-        .flatten()
-        .collect()
+    [
+        unknown,
+        seen.scorer_failure(),
+        pending.map(history::awaiting_approval),
+        history::rest(seen),
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
 }

@@ -16,6 +16,7 @@ use super::{
     newcomers::{Newcomers, percent_filled},
     publish::Publisher,
     relief::{self, Relief},
+    replay,
 };
 use crate::{
     ApprovePlan, CancelPlan, Command, CreatePlan, ExpirePlans, PeerId, SetRebalancer, Stamp,
@@ -158,7 +159,8 @@ impl Control {
         let is_needed = |plan: &Plan| match plan.purpose {
             PlanPurpose::Newcomers => history::touches(seen.mesh, plan, |peer| self.newcomers.contains(peer)),
             PlanPurpose::Load | PlanPurpose::Rollback => {
-                let helps = history::touches(seen.mesh, plan, |peer| self.damping.is_due(peer));
+                let helps = history::touches(seen.mesh, plan, |peer| self.damping.is_due(peer))
+                    && replay::still_helps(seen, plan);
                 relief::mode(seen) != RebalanceMode::Off && (helps || self.warm_up(seen).is_some())
             }
         };

@@ -2,6 +2,7 @@
 
 use meshkit_statemachine::{
     PausePlan,
+    load::Scorer,
     record::{Guardrail, GuardrailRule, RebalancerState::*},
 };
 
@@ -91,6 +92,61 @@ fn unregistered_scorer_stops_plans_for_load() {
         (0, GuardrailRule::UnknownScorer)
     );
     assert!(sim.draft().unwrap_err().detail().contains("`memory` is not registered"));
+}
+
+#[test]
+fn hold_is_not_listed_in_mode_off() {
+    let mut sim = Simulation::new(5, 100, &[("rebalance.mode", OFF)]);
+    sim.heat(0, 4, 500);
+    sim.run(MINUTE);
+    assert_eq!(
+        sim.explain(Some(0)).guardrails,
+        [Guardrail::new(GuardrailRule::ModeOff, 0, 0)]
+    );
+}
+
+#[test]
+fn owner_without_capacity_is_named_if_others_report_load() {
+    let mut sim = Simulation::new(5, 100, &[]);
+    sim.heat(0, usize::MAX, 400);
+    sim.peer(1).capacity = 0;
+    sim.tick();
+    let expected = Guardrail::new(GuardrailRule::LoadNotReported, 1, 0).for_peer(&peer_id(1));
+    assert_eq!(sim.explain(Some(0)).guardrails, [expected]);
+    (0..5).for_each(|peer| sim.peer(peer).capacity = 0);
+    sim.tick();
+    assert_eq!(sim.explain(Some(0)).guardrails, []);
+}
+
+#[test]
+fn share_below_one_shard_is_explained_by_the_ramp() {
+    let mut sim = Simulation::new(5, 100, &[("rebalance.ramp", 5 * MINUTE)]);
+    sim.join(5);
+    sim.run(10 * SECOND);
+    assert_eq!(sim.explain(Some(5)).guardrails[0].rule, GuardrailRule::Ramp);
+}
+
+struct Memory;
+
+impl Scorer for Memory {
+    fn name(&self) -> &str {
+        "memory"
+    }
+}
+
+#[test]
+fn suspended_scorer_stops_only_automatic_plans_for_load() {
+    let mut sim = Simulation::new(5, 100, &[("rebalance.weight.memory", 50), ("rebalance.mode", AUTO)]);
+    sim.scorers.register(Memory).unwrap();
+    sim.scorers = sim.scorers.built_in_only();
+    assert!(sim.explain(None).summary.contains("a scorer panicked"));
+    sim.heat(0, usize::MAX, 400);
+    sim.run(MINUTE);
+    assert_eq!((sim.plans(), sim.rules()[0]), (0, GuardrailRule::ScorerFailed));
+    sim.start_plan();
+    sim.until_state(MINUTE, Completed);
+    sim.set("rebalance.weight.memory", 0);
+    assert!(!sim.explain(None).summary.contains("a scorer panicked"));
 }
 
 #[test]

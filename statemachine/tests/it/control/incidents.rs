@@ -150,3 +150,17 @@ fn incident_rest_delays_the_plan_across_a_change_of_leader() {
     sim.elect();
     assert!(sim.until_state(3 * MINUTE + 5 * SECOND, Executing) >= 3 * MINUTE);
 }
+
+#[test]
+fn slow_overloaded_peer_goes_below_its_full_share_only_if_it_stays_slow() {
+    for (relieved_latency_us, expected) in [(10_000, 90..=110), (80_000, 20..=40)] {
+        let mut sim = Simulation::new(4, 160, &[("rebalance.mode", AUTO), ("rebalance.hold", 30 * SECOND)]);
+        sim.heat(0, usize::MAX, 320);
+        sim.peer(0).latency_us = 80_000;
+        sim.until_state(5 * MINUTE, Completed);
+        assert!((90..=110).contains(&sim.percent(0)), "{:?}", sim.percents());
+        sim.peer(0).latency_us = relieved_latency_us;
+        sim.run(20 * MINUTE);
+        assert!(expected.contains(&sim.percent(0)), "{:?}", sim.percents());
+    }
+}

@@ -1,13 +1,13 @@
 //! Peers that join or return are filled without a command.
 
 use meshkit_statemachine::{
-    CancelPlan, DrainPeer, UndrainPeer,
+    CancelPlan, CordonPeer, DrainPeer, PatchPeer, PatchPeerSpec, UncordonPeer, UndrainPeer,
     presence::Condition,
     record::{GuardrailRule, PlanPurpose, PlanState, RebalancerState::*},
 };
 
 use super::simulation::*;
-use crate::world::peer_id;
+use crate::{shards::move_to, world::peer_id};
 
 const NO_RAMP: (&str, u64) = ("rebalance.ramp", 0);
 
@@ -118,6 +118,57 @@ fn partly_drained_peer_is_filled_after_an_undrain() {
     sim.operate(UndrainPeer { id: peer_id(1) });
     sim.run(30 * SECOND);
     assert!(sim.percent(1) >= 95, "{:?}", sim.percents());
+}
+
+#[test]
+fn uncordon_with_a_higher_weight_is_no_arrival() {
+    let mut sim = Simulation::new(4, 100, &[NO_RAMP]);
+    // Without load reports, shares follow the weights.
+    (0..4).for_each(|peer| sim.peer(peer).capacity = 0);
+    move_away(&mut sim, 1, 2);
+    sim.operate(CordonPeer { id: peer_id(1) });
+    sim.operate(PatchPeerSpec {
+        attributes: PatchPeer {
+            id: peer_id(1),
+            labels: Default::default(),
+            metadata: Default::default(),
+            remove_labels: Vec::new(),
+            remove_metadata: Vec::new(),
+        },
+        role: None,
+        region: None,
+        zone: None,
+        endpoints: Vec::new(),
+        weight: Some(400),
+    });
+    sim.tick();
+    sim.operate(UncordonPeer { id: peer_id(1) });
+    sim.run(15 * MINUTE);
+    assert_eq!((sim.switches.len(), sim.state()), (2, PlanPending));
+}
+
+#[test]
+fn uncordoned_peer_is_filled_if_it_lost_shards_or_owns_none() {
+    for (peer, lost) in [(1, 15), (4, 0)] {
+        let mut sim = Simulation::new(4, 100, &[NO_RAMP]);
+        sim.join(4);
+        sim.operate(CordonPeer { id: peer_id(peer) });
+        sim.elect();
+        sim.run(MINUTE);
+        move_away(&mut sim, peer, lost);
+        assert!(sim.percent(peer) < 60);
+        sim.operate(UncordonPeer { id: peer_id(peer) });
+        sim.until(30 * SECOND, |sim| sim.percent(peer) >= 90);
+    }
+}
+
+/// Moves shards from a peer to peer 0 by hand.
+fn move_away(sim: &mut Simulation, peer: u8, shards: usize) {
+    for _ in 0..shards {
+        let index = sim.mesh().owned_by(&peer_id(peer)).next().unwrap().index;
+        sim.operate(move_to(index, &peer_id(0)));
+        sim.run(3 * SECOND);
+    }
 }
 
 #[test]

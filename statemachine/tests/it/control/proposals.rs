@@ -2,6 +2,7 @@
 
 use meshkit_statemachine::{
     RejectPlan,
+    presence::Condition,
     record::{GuardrailRule, PlanEnd, PlanState, RebalancePolicy, RebalancerState::*, Scope, Staleness},
 };
 
@@ -64,6 +65,38 @@ fn proposal_is_withdrawn_if_the_load_recovers() {
     sim.loads.fill(1_000);
     sim.until_state(6 * MINUTE, Steady);
     assert_eq!(sim.plan().end, Some(PlanEnd::Stale(Staleness::Withdrawn)));
+}
+
+#[test]
+fn proposal_is_replaced_if_the_overload_shifts_to_another_peer() {
+    let mut sim = proposed();
+    sim.loads.fill(1_000);
+    sim.heat(1, usize::MAX, 300);
+    sim.until(10 * SECOND, |sim| sim.plan().state == PlanState::Stale);
+    sim.run(MINUTE);
+    sim.approve();
+    sim.until_state(MINUTE, Completed);
+    assert!(sim.switches.iter().all(|switch| switch.from == peer_id(1)));
+}
+
+#[test]
+fn proposal_survives_noise() {
+    let mut sim = proposed();
+    (sim.noise_percent, sim.is_noise_correlated) = (30, true);
+    sim.run(10 * MINUTE);
+    assert_eq!((sim.plans(), sim.plan().state), (1, PlanState::Pending));
+}
+
+#[test]
+fn rest_is_one_minute_if_all_moves_were_skipped() {
+    let mut sim = proposed();
+    (1..6).for_each(|peer| sim.peer(peer).condition = Condition::Busy);
+    sim.tick();
+    sim.approve();
+    sim.until_state(MINUTE, Completed);
+    assert_eq!(sim.switches, []);
+    (1..6).for_each(|peer| sim.peer(peer).condition = Condition::Ready);
+    assert_eq!(sim.until_state(HOUR, PlanPending), MINUTE);
 }
 
 #[test]

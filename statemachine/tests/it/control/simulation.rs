@@ -91,7 +91,7 @@ pub struct Simulation {
     pub commands: Vec<Command>,
     actors: BTreeMap<PeerId, Actor>,
     leader: Leader,
-    scorers: Scorers,
+    pub scorers: Scorers,
 }
 
 impl Simulation {

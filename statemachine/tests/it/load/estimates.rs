@@ -220,3 +220,26 @@ fn long_running_estimator_agrees_with_a_fresh_one_after_peers_and_namespaces_cha
     }
     compare(&mut leader);
 }
+
+#[test]
+fn batch_of_unowned_shards_does_not_disturb_other_namespaces() {
+    let mut leader = Leader::owning(&[2, 2]);
+    // It sorts before `orders`.
+    let id = NamespaceId::new("carts").unwrap();
+    leader.run(CreateNamespace {
+        id: id.clone(),
+        spec: spec(8, 0, HandOff::Exclusive),
+    });
+    leader.report(&[30, 10]);
+    let operation = leader.mesh().namespace(&id).unwrap().operation.clone().unwrap();
+    let unowned = Placement {
+        owner: None,
+        replicas: Vec::new(),
+    };
+    leader.run(ShapeNamespace {
+        operation,
+        done: 0,
+        placements: vec![unowned; 4],
+    });
+    assert_eq!(peer_loads(&leader.report(&[20, 60]).recent), [20, 60]);
+}

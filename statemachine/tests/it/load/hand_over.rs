@@ -1,22 +1,36 @@
 //! The leader's side of a hand-over.
 
 use meshkit_statemachine::{
-    Hold, HoldShard,
+    DrainPeer, Hold, HoldShard,
+    load::ERRORS_PERMILLE,
     plan::hand_over::is_stuck,
     presence::{Condition, Known, Table, Terms},
-    record::Cause,
+    record::{Cause, StrategyKind},
 };
 
 use super::*;
 
 impl Leader {
+    /// Creates a namespace that prefers the region of peers 0 and 1. Peer 2 is in another region.
+    fn in_two_regions(loads: &[u64]) -> Self {
+        let mut leader = Self::of(World::new(), 3, |peer, spec| {
+            spec.region = if peer < 2 { "eu" } else { "us" }.into();
+        });
+        leader.create("orders", &[3, 3, 0], |spec| {
+            (spec.strategy, spec.region) = (StrategyKind::Locality, "eu".into());
+        });
+        leader.report(loads);
+        leader
+    }
+
     fn report_condition(&mut self, peer: usize, condition: Condition) {
         self.next[peer].condition = condition;
         self.beat();
     }
 
-    fn is_stuck(&self, peer: u8) -> bool {
-        is_stuck(self.mesh(), &peer_id(peer), |other| {
+    fn is_stuck(&mut self, peer: u8) -> bool {
+        let loads = self.loads().smoothed;
+        is_stuck(self.mesh(), &loads, &peer_id(peer), |other| {
             Some(self.heard.get(other)?.report.condition)
         })
     }
@@ -51,6 +65,55 @@ fn hand_over_is_stuck_if_no_peer_is_ready_or_the_remaining_shards_are_paused() {
     assert!(!leader.is_stuck(0));
     assert_eq!(leader.settle(), [1, 5]);
     assert!(leader.is_stuck(0));
+}
+
+#[test]
+fn only_unserved_shards_leave_a_preferred_region_whose_peers_all_hand_over() {
+    for loads in [&[][..], &[30, 30, 0]] {
+        let mut leader = Leader::in_two_regions(loads);
+        leader.report_condition(0, Condition::HandingOver);
+        leader.report_condition(1, Condition::HandingOver);
+        assert_eq!(leader.settle(), [3, 3, 0]);
+        assert!(leader.is_stuck(0) && leader.is_stuck(1));
+        leader.kill(0);
+        assert_eq!(leader.settle(), [0, 3, 3]);
+    }
+}
+
+#[test]
+fn drain_of_the_last_peer_in_the_preferred_region_leaves_the_region() {
+    for loads in [&[][..], &[30, 30, 0]] {
+        let mut leader = Leader::in_two_regions(loads);
+        leader.kill(0);
+        leader.report_condition(1, Condition::HandingOver);
+        leader.run(DrainPeer { id: peer_id(1) });
+        assert!(!leader.is_stuck(1));
+        assert_eq!(leader.settle(), [0, 0, 6]);
+    }
+}
+
+#[test]
+fn hand_over_is_stuck_if_the_preferred_region_has_no_ready_peer() {
+    let mut leader = Leader::in_two_regions(&[]);
+    leader.report_condition(0, Condition::HandingOver);
+    leader.report_condition(1, Condition::Busy);
+    assert!(leader.is_stuck(0) && leader.round().is_idle());
+    leader.create("users", &[1], |_| {});
+    assert!(
+        !leader.is_stuck(0),
+        "a namespace with the same selector has no preferred region"
+    );
+    assert_eq!(leader.round().begin.len(), 1);
+}
+
+#[test]
+fn hand_over_is_stuck_if_all_other_peers_are_unfit() {
+    for (errors, is_stuck) in [(0, false), (900, true)] {
+        let mut leader = Leader::owning(&[3, 3]);
+        leader.report_telemetry(ERRORS_PERMILLE, &[0, errors]);
+        leader.report_condition(0, Condition::HandingOver);
+        assert_eq!((leader.is_stuck(0), leader.round().is_idle()), (is_stuck, is_stuck));
+    }
 }
 
 #[test]

@@ -33,6 +33,14 @@ fn fitness_ignores_idle_peers_and_small_differences_and_scales_with_its_weight()
 }
 
 #[test]
+fn load_taken_over_from_an_unfit_peer_does_not_excuse_a_slow_one() {
+    let mut leader = Leader::owning(&[10; 4]);
+    leader.report(&[10, 100, 100, 100]);
+    let loads = leader.report_telemetry(LATENCY_P99_US, &[20_000, 20_000, 1_000, 1_000]);
+    assert_eq!(shares(&loads.recent), [14, 14, 141, 141]);
+}
+
+#[test]
 fn weights_mix_load_backlog_and_count() {
     let mut leader = Leader::owning(&[2, 2]);
     leader.report(&[30, 10]);
