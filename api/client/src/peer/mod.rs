@@ -178,7 +178,9 @@ impl Peer {
     }
 
     /// Limits the time from the stop signal to the end of [`Peer::run`]; 25 s by default.
-    /// The hand-over may take nine tenths of it. The rest is reserved for stopping the shards that remain.
+    /// The hand-over may take nine tenths of it. The shards that remain are then stopped.
+    ///
+    /// A slow [`Duty::stop`] may overrun the limit: after the hand-over it gets at least 10 s, or `within` if that is shorter.
     #[must_use]
     pub fn stop_within(mut self, within: Duration) -> Self {
         self.stop_within = within;

@@ -38,6 +38,8 @@ const PREPARING_MAX: usize = 64;
 const PAUSE: Duration = Duration::from_millis(500);
 /// How long a peer that stops, and whose work has ended, tries to say so to a mesh that does not answer.
 const FAREWELL: Duration = Duration::from_secs(2);
+/// The time that `Duty::stop` gets after a hand-over of any length, unless `stop_within` is shorter.
+const STOP_GRACE: Duration = Duration::from_secs(10);
 /// The longest lease or pause that is believed: a day.
 const PERIOD_MAX: Duration = Duration::from_secs(86_400);
 
@@ -57,9 +59,11 @@ pub(super) async fn run(peer: Peer, stop: impl Future<Output = ()> + Send) {
     running.on(Event::Tick);
     let within = running.peer.stop_within.min(PERIOD_MAX);
     let mut signalled: Option<Instant> = None;
+    let mut leaving_since: Option<Instant> = None;
     let mut idle_since: Option<Instant> = None;
     loop {
         let leaving = running.core.is_leaving();
+        leaving_since = leaving_since.or_else(|| leaving.then(Instant::now));
         if leaving && running.core.is_idle() {
             if running.core.has_said_all() {
                 break;
@@ -67,8 +71,10 @@ pub(super) async fn run(peer: Peer, stop: impl Future<Output = ()> + Send) {
             idle_since = idle_since.or_else(|| Some(Instant::now()));
         }
         let wake = running.core.wake().map(|at| running.began + at);
-        let farewell = idle_since.map(|since| since + FAREWELL);
         let end = signalled.map(|at| at + within);
+        let exit = end
+            .zip(leaving_since)
+            .map(|(end, since)| exit_deadline(end, since + within.min(STOP_GRACE), idle_since));
         tokio::select! {
             () = &mut stop, if signalled.is_none() => {
                 signalled = Some(Instant::now());
@@ -79,7 +85,7 @@ pub(super) async fn run(peer: Peer, stop: impl Future<Output = ()> + Send) {
                 tracing::warn!(peer = running.peer.id, shards, "hand-over timed out: stopping the remaining shards");
                 running.on(Event::Leave);
             }
-            () = sleep_until(end.into_iter().chain(farewell).min()), if leaving => break,
+            () = sleep_until(exit) => break,
             next = running.heard.recv(), if running.again.is_none() => match next {
                 Some(next) => running.hear(next),
                 // Not while a node can be asked; were it so, nothing would be heard any more.
@@ -89,6 +95,15 @@ pub(super) async fn run(peer: Peer, stop: impl Future<Output = ()> + Send) {
             done = running.work.join_next(), if !running.work.is_empty() => running.done(done),
             () = sleep_until(wake) => running.on(Event::Tick),
         }
+    }
+}
+
+/// Returns the time at which a leaving peer stops waiting. It is after `end` only if a `Duty::stop` still ran then.
+fn exit_deadline(end: Instant, grace_end: Instant, idle_since: Option<Instant>) -> Instant {
+    match idle_since {
+        None => end.max(grace_end),
+        Some(since) if since <= end => end.min(since + FAREWELL),
+        Some(since) => grace_end.min(since + FAREWELL),
     }
 }
 

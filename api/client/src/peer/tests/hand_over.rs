@@ -89,6 +89,8 @@ type Script = fn(Condition) -> Result<bool>;
 /// A leader that never moves the peer's one shard, and the program that serves the shard.
 struct Scripted {
     script: Script,
+    /// The time that `Duty::stop` takes.
+    flush: Duration,
     conditions: Mutex<Vec<Condition>>,
     stopped: Mutex<Option<(Instant, Why)>>,
 }
@@ -130,18 +132,24 @@ impl Duty for Scripted {
 
     fn stop(&self, _: &ShardKey, _: Token, why: Why) -> BoxFuture<'static, ()> {
         *self.stopped.lock() = Some((Instant::now(), why));
-        async {}.boxed()
+        tokio::time::sleep(self.flush).boxed()
     }
 }
 
-/// Stops a peer after one second. Returns its distinct conditions, for how many more milliseconds it served, and why it stopped.
-async fn stop(script: Script, configure: fn(Peer) -> Peer) -> (Vec<Condition>, u128, Why) {
+fn scripted_peer(script: Script, flush: Duration) -> (Arc<Scripted>, Peer) {
     let scripted = Arc::new(Scripted {
         script,
+        flush,
         conditions: Mutex::default(),
         stopped: Mutex::default(),
     });
     let peer = Peer::over(Arc::clone(&scripted) as _, "a", Arc::clone(&scripted) as _);
+    (scripted, peer)
+}
+
+/// Stops a peer after one second. Returns its distinct conditions, for how many more milliseconds it served, and why it stopped.
+async fn stop(script: Script, configure: fn(Peer) -> Peer) -> (Vec<Condition>, u128, Why) {
+    let (scripted, peer) = scripted_peer(script, Duration::ZERO);
     let signalled = Instant::now() + s(1);
     configure(peer).run(tokio::time::sleep_until(signalled)).await;
     let (stopped, why) = scripted.stopped.lock().unwrap();
@@ -152,11 +160,37 @@ async fn stop(script: Script, configure: fn(Peer) -> Peer) -> (Vec<Condition>, u
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stalled_hand_over_leaves_a_tenth_of_stop_within_for_stopping() {
+async fn a_stalled_hand_over_ends_after_nine_tenths_of_stop_within() {
     let outcome = stop(|_| Ok(false), |peer| peer).await;
     assert_eq!(outcome, (vec![Ready, HandingOver, Leaving], 22_500, Why::Leaving));
     let outcome = stop(|_| Ok(false), |peer| peer.stop_within(Duration::ZERO)).await;
     assert_eq!((outcome.1, outcome.2), (0, Why::Leaving));
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_slow_stop_overruns_stop_within_and_by_a_bounded_time() {
+    let (stalled, ended): (Script, Script) = (|_| Ok(false), |_| Ok(true));
+    let misses_leaving: Script = |condition| match condition {
+        Leaving => Err(Error::deadline("no response", "")),
+        _ => Ok(false),
+    };
+    for (script, within, flush, expected_ms) in [
+        (stalled, 25, 1, 23_500),
+        (stalled, 25, 9, 31_500),
+        (stalled, 25, 99, 32_500),
+        (stalled, 5, 99, 9_500),
+        (ended, 25, 99, 25_000),
+        (misses_leaving, 25, 2, 25_000),
+    ] {
+        let peer = scripted_peer(script, s(flush)).1.stop_within(s(within));
+        let signalled = Instant::now() + s(1);
+        peer.run(tokio::time::sleep_until(signalled)).await;
+        assert_eq!(
+            signalled.elapsed().as_millis(),
+            expected_ms,
+            "within {within} s, flush {flush} s"
+        );
+    }
 }
 
 #[tokio::test(start_paused = true)]
