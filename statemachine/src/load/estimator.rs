@@ -76,9 +76,10 @@ impl Estimator {
         let mut earlier = std::mem::take(&mut self.series);
         let mut changed = false;
         for &WeightedScorer { name, scorer, .. } in &scorers {
-            let figures = Figure::all(scorer, &peers, &self.pools);
+            let mut figures = Figure::all(scorer, &peers, &self.pools);
             if figures.iter().any(|figure| figure.valid().is_some()) {
                 let mut series = earlier.remove(name).unwrap_or_default();
+                series.swings.screen(&mut figures, &peers, &self.pools);
                 changed |= series.observe(scorer, figures, &observation);
                 self.series.insert(name.to_owned(), series);
             }

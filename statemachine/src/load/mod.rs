@@ -15,6 +15,7 @@ mod scorer;
 mod series;
 mod shares;
 mod smoothing;
+mod swings;
 
 pub use self::{
     builtin::{BACKLOG, ERRORS_PERMILLE, LATENCY_P99_US},

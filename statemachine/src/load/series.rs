@@ -11,6 +11,7 @@ use super::{
     loads::scale,
     ownership::{Changes, LastMove, Ownership},
     smoothing::{Estimate, GAIN_FULL, Gauge, Horizon, Smoother, TIME_CONSTANT_MS},
+    swings::Swings,
 };
 use crate::{
     NamespaceId, PeerId, Revision,
@@ -43,6 +44,7 @@ pub(super) struct Series {
     pub sums: Vec<PeerSum>,
     /// One per peer.
     pub figures: Vec<Figure>,
+    pub swings: Swings,
     histories: BTreeMap<PeerId, History>,
 }
 
@@ -107,6 +109,9 @@ impl Series {
         let splits = peers.iter().zip(&figures).enumerate().map(|(index, (input, figure))| {
             if *figure == Figure::Missing {
                 self.histories.remove(&input.peer.id);
+            }
+            if self.swings.is_erratic(&input.peer.id) {
+                return (self.sums[index].shards > 0).then_some(Split::FORGET);
             }
             let (heard, (load, capacity)) = input.heard.zip(figure.valid())?;
             let history = self.histories.entry(input.peer.id.clone()).or_default();

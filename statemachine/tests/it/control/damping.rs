@@ -160,6 +160,7 @@ fn wild_reports_of_one_peer_cause_few_moves_and_writes() {
             "{claims:?}: {moves} moves, {among_others} among others, {writes} writes, {:?}",
             sim.percents()
         );
+        assert!(every_ms == MINUTE || moves == 0, "quick swings move nothing");
         assert!(among_others == 0 && moves <= 40 && writes <= 200);
         assert!(sim.percents()[1..].iter().all(|percent| (80..=125).contains(percent)));
     }

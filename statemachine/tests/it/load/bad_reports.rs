@@ -57,6 +57,21 @@ fn wildly_swinging_load_is_averaged() {
     }
 }
 
+#[test]
+fn load_that_swings_to_extremes_is_ignored_until_it_is_calm() {
+    let mut leader = Leader::owning(&[4; 4]);
+    for beat in 0..40 {
+        let loads = leader.report(&[beat % 2 * 900_000, 500, 500, 500]);
+        for loads in [loads.recent, loads.smoothed] {
+            assert_eq!(loads.peers()[0].takes(), beat < 4, "beat {beat}");
+            assert!(beat < 4 || peer_loads(&loads) == [500; 4], "beat {beat}");
+        }
+    }
+    let mut reports = (0..1_000).map(|_| leader.report(&[800, 500, 500, 500]).smoothed);
+    let calm = reports.find(|loads| loads.peers()[0].takes()).unwrap();
+    assert_eq!(peer_loads(&calm), [800, 500, 500, 500]);
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
