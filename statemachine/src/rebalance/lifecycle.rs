@@ -1,10 +1,10 @@
 //! State transitions of a plan, and the controller's state that follows from them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::eligibility::{Eligibility, Obstacle};
 use crate::{
-    Effects, Event, MeshState, PlanId, Record, Stamp, View, protection,
+    Effects, Event, MeshState, PeerId, PlanId, Record, Stamp, View, protection,
     record::{
         Approvers, Plan, PlanBody, PlanEnd, PlanPurpose, PlanState, RebalanceMode, Rebalancer, RebalancerState,
         Staleness,
@@ -56,7 +56,9 @@ pub(crate) fn is_automatic(mesh: &MeshState, plan: &Plan, body: &PlanBody) -> bo
 }
 
 /// Returns the reason why a pending or stale plan cannot be approved any more, if any.
-pub(crate) fn staleness(mesh: &MeshState, plan: &Plan, now: Stamp) -> Option<Staleness> {
+///
+/// Moves to the `unfit` peers count as invalid.
+pub(crate) fn staleness(mesh: &MeshState, plan: &Plan, unfit: &BTreeSet<PeerId>, now: Stamp) -> Option<Staleness> {
     if let Some(PlanEnd::Stale(why)) = &plan.end {
         return Some(why.clone());
     }
@@ -68,7 +70,9 @@ pub(crate) fn staleness(mesh: &MeshState, plan: &Plan, now: Stamp) -> Option<Sta
     }
     let mut eligibility = Eligibility::new(mesh, plan.purpose, now);
     let moves = mesh.plan_body(&plan.id)?.moves.iter();
-    let invalid = moves.map(|planned| u32::from(matches!(eligibility.check(planned), Err(Obstacle::Skip(_)))));
+    let invalid = moves.map(|planned| {
+        u32::from(unfit.contains(&planned.to) || matches!(eligibility.check(planned), Err(Obstacle::Skip(_))))
+    });
     let (invalid, total): (u32, u32) = (invalid.sum(), plan.total);
     (invalid * 100 > total * INVALID_PERCENT_MAX).then_some(Staleness::MovesInvalid { invalid, total })
 }

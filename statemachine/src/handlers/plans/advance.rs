@@ -25,8 +25,11 @@ pub struct AdvancePlan {
 }
 
 /// Marks pending plans as stale, and settles moves of ended plans whose shards were deleted.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ExpirePlans {}
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExpirePlans {
+    /// Peers that take no shards by their latest report. Pending moves to them count as invalid.
+    pub unfit: BTreeSet<PeerId>,
+}
 
 impl AdvancePlan {
     /// Returns true if the command would change anything at this time.
@@ -130,8 +133,8 @@ fn start_cooldown(view: &View<'_>, plan: &Plan, effects: &mut Effects) {
 impl ExpirePlans {
     /// Returns true if the command would change anything at this time.
     #[must_use]
-    pub fn is_due(mesh: &MeshState, now: Stamp) -> bool {
-        expired(mesh, now).next().is_some()
+    pub fn is_due(&self, mesh: &MeshState, now: Stamp) -> bool {
+        expired(mesh, &self.unfit, now).next().is_some()
     }
 }
 
@@ -149,14 +152,17 @@ impl Handler for ExpirePlans {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        Ok(lifecycle::store(view, expired(view.mesh, view.stamp).collect()))
+        Ok(lifecycle::store(
+            view,
+            expired(view.mesh, &self.unfit, view.stamp).collect(),
+        ))
     }
 }
 
 /// Returns the heads that [`ExpirePlans`] changes. Heads of started plans can be large, so it takes one of them at a time.
-fn expired(mesh: &MeshState, now: Stamp) -> impl Iterator<Item = Plan> {
+fn expired(mesh: &MeshState, unfit: &BTreeSet<PeerId>, now: Stamp) -> impl Iterator<Item = Plan> {
     let stale = mesh.pending_plans().filter_map(move |plan| {
-        let why = lifecycle::staleness(mesh, plan, now)?;
+        let why = lifecycle::staleness(mesh, plan, unfit, now)?;
         let mut plan = plan.clone();
         plan.finish(PlanEnd::Stale(why), now);
         Some(plan)

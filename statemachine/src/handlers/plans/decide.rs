@@ -1,5 +1,7 @@
 //! `rebalance.approve`, `rebalance.reject`
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use super::{check_none_executes, plan_for};
@@ -56,7 +58,7 @@ impl Handler for ApprovePlan {
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
         let (before, body) = plan_for(view, &self.id, PlanVerb::Approve)?;
-        let stale = lifecycle::staleness(view.mesh, before, view.stamp);
+        let stale = lifecycle::staleness(view.mesh, before, &BTreeSet::new(), view.stamp);
         let stale = stale.map(|why| Rejection::PlanStale {
             plan: self.id.clone(),
             why,

@@ -1,8 +1,10 @@
-//! Drives the executing plan. Apply chooses the moves; the controller adds the facts that only the leader knows.
+//! Drives the open plans. Apply chooses the moves; the controller adds the facts that only the leader knows.
+
+use std::collections::BTreeSet;
 
 use super::{Observation, incidents::Incidents, latency::Latencies};
 use crate::{
-    AdvancePlan,
+    AdvancePlan, ExpirePlans, PeerId,
     load::Exclusion,
     record::{Guardrail, GuardrailRule, Plan},
 };
@@ -17,18 +19,34 @@ pub(super) fn advance(seen: &Observation<'_>, incidents: &Incidents, latencies: 
         .iter()
         .find_map(|planned| incidents.throttle(seen.recent.namespace_pool(&planned.shard.namespace)?));
     let throttle = incident.or_else(|| peers.iter().find_map(|peer| latencies.rise(peer)));
-    let unfit = peers.into_iter().filter(|id| {
-        seen.recent
-            .peer(id)
-            .and_then(|peer| peer.exclusion)
-            .is_some_and(is_unfit)
-    });
     let advance = AdvancePlan {
         id: plan.id.clone(),
         throttle,
-        unfit: unfit.cloned().collect(),
+        unfit: unfit(seen, peers),
     };
     advance.would_change(seen.mesh, seen.now).then_some(advance)
+}
+
+/// Returns the command that ends stale plans, if there are any.
+pub(super) fn expire(seen: &Observation<'_>) -> Option<ExpirePlans> {
+    let bodies = seen
+        .mesh
+        .pending_plans()
+        .filter_map(|plan| seen.mesh.plan_body(&plan.id));
+    let expire = ExpirePlans {
+        unfit: unfit(seen, bodies.flat_map(|body| body.peers())),
+    };
+    expire.is_due(seen.mesh, seen.now).then_some(expire)
+}
+
+/// Returns those of the peers that take no shards for a reason that only the leader knows.
+fn unfit<'a>(seen: &Observation<'_>, peers: impl IntoIterator<Item = &'a PeerId>) -> BTreeSet<PeerId> {
+    let exclusion = |id: &PeerId| seen.recent.peer(id)?.exclusion;
+    peers
+        .into_iter()
+        .filter(|id| exclusion(id).is_some_and(is_unfit))
+        .cloned()
+        .collect()
 }
 
 /// Returns true if the leader has to report the exclusion, so that moves to the peer are skipped.

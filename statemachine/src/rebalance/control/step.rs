@@ -19,7 +19,7 @@ use super::{
     replay,
 };
 use crate::{
-    ApprovePlan, CancelPlan, Command, CreatePlan, ExpirePlans, PeerId, SetRebalancer, Stamp,
+    ApprovePlan, CancelPlan, Command, CreatePlan, PeerId, SetRebalancer, Stamp,
     rebalance::{lifecycle, starts_unattended},
     record::{
         Findings, Guardrail, GuardrailRule, Outlier, Plan, PlanPurpose, RebalanceMode, Rebalancer, RebalancerState,
@@ -93,8 +93,8 @@ impl Control {
             return Vec::new();
         }
         self.observe(seen);
-        if ExpirePlans::is_due(seen.mesh, seen.now) {
-            return vec![ExpirePlans {}.into()];
+        if let Some(expire) = execution::expire(seen) {
+            return vec![expire.into()];
         }
         if !seen.smoothed.is_complete() && seen.elapsed_ms(self.since_ms) < LISTEN_MS {
             return Vec::new();

@@ -23,6 +23,19 @@ fn proposed() -> Simulation {
 }
 
 #[test]
+fn pending_plan_is_stale_once_its_targets_are_busy() {
+    let mut sim = proposed();
+    for peer in 1..6 {
+        sim.peer(peer).condition = Condition::Busy;
+    }
+    sim.run(5 * SECOND);
+    assert!(matches!(
+        sim.plan().end,
+        Some(PlanEnd::Stale(Staleness::MovesInvalid { .. }))
+    ));
+}
+
+#[test]
 fn proposal_waits_without_writes_until_it_is_approved() {
     let mut sim = proposed();
     sim.run(MINUTE);
@@ -91,7 +104,6 @@ fn proposal_survives_noise() {
 fn rest_is_one_minute_if_all_moves_were_skipped() {
     let mut sim = proposed();
     (1..6).for_each(|peer| sim.peer(peer).condition = Condition::Busy);
-    sim.tick();
     sim.approve();
     sim.until_state(MINUTE, Completed);
     assert_eq!(sim.switches, []);

@@ -132,15 +132,15 @@ fn plan_is_stale_after_30_minutes() {
     let mut world = lopsided(8);
     let id = world.pending_plan(spread(6));
     world.now_ms += 1_799_999;
-    assert!(!ExpirePlans::is_due(&world.state.mesh, world.clocks()));
+    assert!(!ExpirePlans::default().is_due(&world.state.mesh, world.clocks()));
     world.now_ms += 60_001;
     let refusal = world.refusal(approve(&id));
     assert_eq!(
         (refusal.code(), refusal.measure()),
         ("plan_stale", ("31m".into(), "30m".into()))
     );
-    assert!(ExpirePlans::is_due(&world.state.mesh, world.clocks()));
-    world.must(ExpirePlans {});
+    assert!(ExpirePlans::default().is_due(&world.state.mesh, world.clocks()));
+    world.must(ExpirePlans::default());
     assert_eq!(
         (world.head(&id).state, world.controller_state()),
         (PlanState::Stale, RebalancerState::Steady)

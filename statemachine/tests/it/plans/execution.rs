@@ -150,8 +150,11 @@ fn deleting_the_namespace_settles_moves_in_flight() {
             placements: Vec::new(),
             ..place_on_p0(&world.state.mesh, &[])
         });
-        assert_eq!(ExpirePlans::is_due(&world.state.mesh, world.clocks()), cancelled);
-        world.must(ExpirePlans {});
+        assert_eq!(
+            ExpirePlans::default().is_due(&world.state.mesh, world.clocks()),
+            cancelled
+        );
+        world.must(ExpirePlans::default());
         world.begin_next(&id);
         assert!(
             world

@@ -86,7 +86,7 @@ pub fn command(step: PlanStep, world: &World) -> Option<Command> {
         .into(),
         PlanStep::Throttle => advance(&id, Some(Guardrail::new(GuardrailRule::Unowned, 1, 0))).into(),
         PlanStep::Refuse => end_step(mesh, moving?, StepEnd::Cancelled).into(),
-        PlanStep::Expire => ExpirePlans {}.into(),
+        PlanStep::Expire => ExpirePlans::default().into(),
         PlanStep::Observe => SetRebalancer {
             version: mesh.rebalancer()?.meta.version,
             state: RebalancerState::Investigating,

@@ -72,7 +72,7 @@ pub fn commands() -> Vec<Command> {
         .into(),
         CancelPlan { id: id.clone() }.into(),
         RollbackPlan { id }.into(),
-        ExpirePlans {}.into(),
+        ExpirePlans::default().into(),
         policy.clone().into(),
         CreateNamespaceWithRebalance {
             create,
@@ -89,7 +89,7 @@ fn after_all_commands() -> World {
     }
     world.end_one_step(StepEnd::Cancelled);
     world.finish_moves();
-    world.must(ExpirePlans {});
+    world.must(ExpirePlans::default());
     world.refusal(set("rebalance.trigger", 5));
     world.refusal(set_policy(|policy| policy.window = "night".into()));
     let ids: Vec<PlanId> = world.state.mesh.plans().map(|plan| plan.id.clone()).collect();
