@@ -3,10 +3,13 @@
 use proto::v1;
 use statemachine::{
     Change, Event, Hash, Outcome, Record, Recorded, Unit,
-    record::{Approval, ApprovalState, definition},
+    record::{Approval, ApprovalState, RebalancePolicy, definition},
 };
 
-use crate::{approval, cluster, config, namespace, operation, peer, plan_head, rebalancer, shard, time};
+use crate::{
+    approval, cluster, config, namespace, namespace::rebalance_policy, operation, peer, plan_head, rebalancer, shard,
+    time,
+};
 
 /// The highest feature level of the first release.
 const FIRST_RELEASE: u32 = 2;
@@ -30,7 +33,7 @@ pub fn audit(recorded: &Recorded, previous: Hash, canonical: bool) -> v1::AuditR
 /// The readable form of a unit, shown beside its canonical bytes, as the first release writes it.
 ///
 /// The first release's `mesh audit verify` compares every sentence and every setting with what it makes of these bytes
-/// itself. Settings that came later are shown only if they are set.
+/// itself. Settings and namespace rules that came later are shown only if they are set.
 #[must_use]
 pub fn of_unit_to_verify(unit: &Unit) -> v1::AuditRecord {
     use v1::audit_record::record::Record as Form;
@@ -48,6 +51,10 @@ pub fn of_unit_to_verify(unit: &Unit) -> v1::AuditRecord {
                 let is_later = definition(&item.name).is_some_and(|known| known.level > FIRST_RELEASE);
                 !is_later || item.source() == v1::setting::Source::Set
             });
+        }
+        if let Some(Form::Namespace(namespace)) = &mut record.record {
+            let defaults = rebalance_policy(&RebalancePolicy::default());
+            namespace.rebalance.take_if(|rules| *rules == defaults);
         }
     }
     shown

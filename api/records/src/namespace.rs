@@ -81,7 +81,7 @@ fn policy(policy: &NamespacePolicy) -> v1::namespace::Policy {
     }
 }
 
-fn rebalance_policy(policy: &RebalancePolicy) -> v1::namespace::RebalancePolicy {
+pub(crate) fn rebalance_policy(policy: &RebalancePolicy) -> v1::namespace::RebalancePolicy {
     v1::namespace::RebalancePolicy {
         enabled: Some(policy.enabled),
         trigger: policy.trigger_percent,

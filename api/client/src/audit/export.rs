@@ -293,8 +293,10 @@ pub(super) fn line<M: prost::Message + prost::Name>(head: &str, message: &M, lin
     Ok(())
 }
 
-/// Leaves out what settings have got since the first release, whose `mesh audit verify` refuses fields that it does not know.
+/// Leaves out fields that were added since the first release, whose `mesh audit verify` refuses unknown fields.
 fn without_later_fields(text: String) -> serde_json::Result<String> {
+    // The trail never has endpoints. Users' text cannot match, because JSON escapes its quotes.
+    let text = text.replace(r#","ownerEndpoints":[]"#, "");
     // Most records change no settings.
     if !text.contains(r#""text":"#) {
         return Ok(text);
