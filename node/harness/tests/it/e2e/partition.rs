@@ -276,6 +276,8 @@ fn watchers_of_a_parted_node_that_history_has_left_begin_anew() {
     for watcher in &attached {
         let told = wait_until(SOON, "a refusal", || watcher.refusals() == ["compacted"]);
         told.unwrap_or_else(|error| panic!("{error}: {}: {:?}", watcher.name, watcher.refusals()));
+        // The new snapshot has to come before the revision that is checked.
+        watcher.reaches(floor);
     }
     let watchers: Vec<&Watcher> = attached.iter().chain([&spared]).collect();
     all_saw_everything(&mesh, &watchers, &mut history);
