@@ -95,7 +95,9 @@ impl<'a> Fleet<'a> {
         }
         for peer in peers {
             assert!(self.processes.get_mut(*peer).unwrap().wait(SOON).unwrap().success());
-            assert_eq!(self.presence(peer).condition(), Condition::Leaving);
+            // The last two heartbeats may be in flight together, and arrive in either order.
+            let last = self.presence(peer).condition();
+            assert!(matches!(last, Condition::Leaving | Condition::HandingOver), "{last:?}");
         }
     }
 
