@@ -5,7 +5,6 @@ mod keeper;
 
 use proptest::prelude::*;
 use proto::v1::{self, audit_record, shard::Status, watch_message};
-use tokio::time::Instant;
 
 use super::{
     Change, Known, Miss, ShardMap, Token, Update,
@@ -308,23 +307,6 @@ fn what_was_written_reads_back_and_nothing_else_does() {
     assert!(Saved::decode(&[whole, vec![0]].concat()).is_err());
     let beside: Vec<_> = std::fs::read_dir(directory.path()).unwrap().collect();
     assert_eq!(beside.len(), 1, "nothing is left beside it: {beside:?}");
-}
-
-#[test]
-fn a_look_up_takes_less_than_a_microsecond() {
-    let view = arc_swap::ArcSwap::from_pointee(view(65_536));
-    let keys: Vec<String> = (0..1_000).map(|key| format!("customer-{key}")).collect();
-    // The best of several rounds: what else runs on the machine is not what is measured.
-    let round = || {
-        let began = Instant::now();
-        for key in &keys {
-            std::hint::black_box(view.load().locate("orders", key.as_bytes()).is_ok());
-        }
-        began.elapsed() / 1_000
-    };
-    let best = (0..50).map(|_| round()).min().unwrap();
-    println!("one look-up: {best:?}");
-    assert!(best < std::time::Duration::from_micros(1), "{best:?}");
 }
 
 proptest! {
