@@ -1,4 +1,4 @@
-//! Sees to it that shards are where they can stay: off peers that are drained, dead or handing over, and with all their copies.
+//! Moves shards off peers that are drained, dead or handing over, and restores missing copies.
 
 use std::{sync::Arc, time::Duration};
 
