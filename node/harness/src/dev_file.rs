@@ -85,6 +85,26 @@ pub struct Node {
     pub log: PathBuf,
 }
 
+impl Node {
+    /// Describes a node that does not run yet, with its files in `directory`.
+    pub(crate) fn at(id: u64, [api, raft]: [String; 2], directory: &Path) -> Self {
+        Self {
+            id,
+            pid: 0,
+            api: format!("https://{api}"),
+            raft,
+            config: directory.join("node.toml"),
+            data: directory.join("data"),
+            log: directory.join("node.log"),
+        }
+    }
+
+    /// Returns the `host:port` of its API.
+    pub fn address(&self) -> &str {
+        self.api.trim_start_matches("https://")
+    }
+}
+
 impl DevFile {
     /// Reads it.
     pub fn read(path: &Path) -> Result<Self, Error> {

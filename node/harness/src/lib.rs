@@ -27,6 +27,8 @@ mod output;
 mod ports;
 mod process;
 mod programs;
+mod regions;
+mod setup;
 mod usage;
 mod wait;
 
@@ -38,5 +40,6 @@ pub use output::Output;
 pub use ports::free_addresses;
 pub use process::Running;
 pub use programs::Programs;
+pub use regions::{RegionOptions, Regions, Site, Witness};
 pub use usage::Usage;
 pub use wait::{wait_for, wait_until};

@@ -17,6 +17,8 @@ use crate::error::Doing;
 use crate::process::{self, Running};
 use crate::{DevFile, Error, Network, Node, Output, Programs, wait_for, wait_until};
 
+pub(crate) use apart::ClusterPlan;
+
 /// The nodes have 45 s; a machine that builds beside it gets a little more.
 const READY_WITHIN: Duration = Duration::from_secs(60);
 
@@ -27,7 +29,7 @@ const GONE_WITHIN: Duration = Duration::from_secs(10);
 const LOG_LINES: usize = 60;
 
 /// The program that is a node.
-const NODE: &str = "meshkit-node";
+pub(crate) const NODE: &str = "meshkit-node";
 
 /// How a mesh is started.
 #[derive(Clone, Debug)]
@@ -61,6 +63,8 @@ pub struct Mesh {
     directory: TempDir,
     /// The nodes' own, where they have one.
     network: Option<Network>,
+    /// Places in the network that other regions have taken.
+    places_before: u64,
 }
 
 impl Mesh {
@@ -123,6 +127,7 @@ impl Mesh {
             environment: options.environment,
             directory,
             network: None,
+            places_before: 0,
         };
         mesh.write_contexts()?;
         Ok(mesh)
@@ -141,6 +146,7 @@ impl Mesh {
             environment,
             directory,
             network: None,
+            places_before: 0,
         };
         mesh.write_contexts()?;
         Ok(mesh)
@@ -272,7 +278,7 @@ impl Mesh {
         let mut command = match &self.network {
             Some(_) => self
                 .programs
-                .command_of(Network::command(id, &self.programs.path(program))),
+                .command_of(Network::command(self.places_before + id, &self.programs.path(program))),
             None => self.programs.command(program),
         };
         command
@@ -357,7 +363,6 @@ impl Mesh {
 
     /// The end of every log.
     pub fn logs(&self) -> String {
-        let mut told = String::new();
         let nodes = self
             .info
             .clusters
@@ -365,13 +370,7 @@ impl Mesh {
             .flat_map(|cluster| &cluster.nodes)
             .map(|node| node.log.clone());
         let dev = self.dev.as_ref().map(|_| self.directory.path().join("dev.log"));
-        for log in dev.into_iter().chain(nodes) {
-            let text = std::fs::read_to_string(&log).unwrap_or_else(|error| error.to_string());
-            let lines: Vec<_> = text.lines().collect();
-            let tail = &lines[lines.len().saturating_sub(LOG_LINES)..];
-            told.push_str(&format!("--- {}\n{}\n", log.display(), tail.join("\n")));
-        }
-        told
+        dev.into_iter().chain(nodes).map(|log| log_tail(&log)).collect()
     }
 
     /// Stops everything in good order, as Ctrl-C does.
@@ -413,6 +412,14 @@ impl Mesh {
         }
         Ok(())
     }
+}
+
+/// Returns the last lines of a log, under its name.
+pub(crate) fn log_tail(log: &Path) -> String {
+    let text = std::fs::read_to_string(log).unwrap_or_else(|error| error.to_string());
+    let lines: Vec<_> = text.lines().collect();
+    let tail = &lines[lines.len().saturating_sub(LOG_LINES)..];
+    format!("--- {}\n{}\n", log.display(), tail.join("\n"))
 }
 
 impl Drop for Mesh {

@@ -44,7 +44,7 @@ const API_PORT: u16 = 7400;
 const RAFT_PORT: u16 = 7500;
 
 /// Nodes' namespaces, and the switch between them.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Network {
     nodes: u64,
 }
@@ -166,13 +166,8 @@ impl Network {
     /// # Errors
     /// When `ip` fails.
     pub fn part_two(&self, one: u64, other: u64) -> Result<(), Error> {
-        for (from, to) in [(one, other), (other, one)] {
-            ip(&format!(
-                "-netns {} neigh replace 10.99.0.{to} lladdr {NOWHERE} dev nodes nud permanent",
-                namespace(from)
-            ))?;
-        }
-        Ok(())
+        self.block(one, other)?;
+        self.block(other, one)
     }
 
     /// Undoes [`Network::part_two`].
@@ -180,10 +175,21 @@ impl Network {
     /// # Errors
     /// When `ip` fails.
     pub fn join_two(&self, one: u64, other: u64) -> Result<(), Error> {
-        for (from, to) in [(one, other), (other, one)] {
-            ip(&format!("-netns {} neigh del 10.99.0.{to} dev nodes", namespace(from)))?;
-        }
-        Ok(())
+        self.unblock(one, other)?;
+        self.unblock(other, one)
+    }
+
+    /// Drops every packet from one node to another.
+    pub(crate) fn block(&self, from: u64, to: u64) -> Result<(), Error> {
+        let from = namespace(from);
+        ip(&format!(
+            "-netns {from} neigh replace 10.99.0.{to} lladdr {NOWHERE} dev nodes nud permanent"
+        ))
+    }
+
+    /// Undoes [`Network::block`].
+    pub(crate) fn unblock(&self, from: u64, to: u64) -> Result<(), Error> {
+        ip(&format!("-netns {} neigh del 10.99.0.{to} dev nodes", namespace(from)))
     }
 
     /// Whether a node reaches another one's Raft port.

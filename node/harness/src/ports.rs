@@ -1,8 +1,10 @@
 //! Ports for nodes that a test adds itself.
 
+use std::collections::BTreeSet;
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::ops::Range;
+use std::sync::{Mutex, PoisonError};
 
 use crate::Error;
 use crate::error::Doing;
@@ -12,12 +14,14 @@ const FREE: Range<u16> = 10_000..32_000;
 /// How often a free port is looked for.
 const ATTEMPTS: u32 = 10_000;
 
+/// Ports that were handed out. Their nodes may not listen yet.
+static ASSIGNED: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
+
 /// Finds two free addresses, `127.0.0.1:port`: for a node's API and for its Raft port.
 ///
 /// # Errors
 /// When there are none.
 pub fn free_addresses() -> Result<[String; 2], Error> {
-    // Both are held until both are known, so that they differ.
     let (api, raft) = (free()?, free()?);
     let address = |held: &TcpListener| held.local_addr().doing("a free port");
     Ok([address(&api)?.to_string(), address(&raft)?.to_string()])
@@ -30,7 +34,8 @@ fn free() -> Result<TcpListener, Error> {
         let random = RandomState::new().build_hasher().finish() % count;
         let port = FREE.start + u16::try_from(random).unwrap_or_default();
         // HTTP/3 takes the same port.
-        if let Ok(held) = TcpListener::bind((Ipv4Addr::LOCALHOST, port))
+        if ASSIGNED.lock().unwrap_or_else(PoisonError::into_inner).insert(port)
+            && let Ok(held) = TcpListener::bind((Ipv4Addr::LOCALHOST, port))
             && UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).is_ok()
         {
             return Ok(held);

@@ -1,23 +1,21 @@
-//! A mesh whose nodes are on a [`Network`] of their own.
-
-use std::ffi::OsStr;
-use std::path::{Path, PathBuf};
+//! A cluster that is set up without `meshkit-node dev`: on a [`Network`] of its own, or as one of several regions.
 
 use super::{Mesh, Options, READY_WITHIN};
 use crate::error::Doing;
-use crate::{Cluster, DevFile, Error, Network, Node, Programs, Tokens};
+use crate::{Cluster, DevFile, Error, Network, Node, Programs, free_addresses, setup};
 
-const MESH: &str = "apart";
-const CLUSTER: &str = "main";
-
-/// Token name, subject, scope: the same as those of `meshkit-node dev`.
-const TOKENS: [(&str, &str, &str); 5] = [
-    ("read", "dev-reader", "mesh.read"),
-    ("observe", "dev-observer", "mesh.observe"),
-    ("operate", "dev-operator", "mesh.operate"),
-    ("admin", "dev-admin", "mesh.admin"),
-    ("admin2", "dev-admin-2", "mesh.admin"),
-];
+/// Description of a cluster to set up.
+pub(crate) struct ClusterPlan<'p> {
+    pub mesh: &'p str,
+    pub cluster: &'p str,
+    pub nodes: u64,
+    /// The CA and tokens to use. New ones are made if there are none.
+    pub credentials: Option<&'p DevFile>,
+    pub environment: Vec<(String, String)>,
+    pub network: Option<Network>,
+    /// Places in the network that other clusters have taken.
+    pub places_before: u64,
+}
 
 impl Mesh {
     /// Starts one with a node in every place of a network, and waits until all are ready. The nodes' number is the
@@ -26,34 +24,16 @@ impl Mesh {
     /// # Errors
     /// With what the programs said, when something cannot be made or a node does not become ready.
     pub fn start_apart(network: Network, options: Options) -> Result<Self, Error> {
-        let programs = Programs::find()?;
-        let directory = tempfile::Builder::new()
-            .prefix("meshkit-test-")
-            .tempdir()
-            .doing("making a directory")?;
-        let made = Making {
-            programs: &programs,
-            network: &network,
-            directory: directory.path(),
-        };
-        let info = made.all()?;
-        let mut mesh = Self {
-            programs,
-            dev: None,
-            info,
-            own: std::collections::BTreeMap::new(),
+        let mut mesh = Self::set_up(ClusterPlan {
+            mesh: "apart",
+            cluster: "main",
+            nodes: network.nodes(),
+            credentials: None,
             environment: options.environment,
-            directory,
             network: Some(network),
-        };
-        mesh.write_contexts()?;
-        for node in mesh.ids() {
-            mesh.restart(node)?;
-        }
-        for node in mesh.ids() {
-            mesh.wait_ready(node, READY_WITHIN)
-                .map_err(|error| Error::new(format!("{error}\n{}", mesh.logs())))?;
-        }
+            places_before: 0,
+        })?;
+        mesh.found()?;
         Ok(mesh)
     }
 
@@ -66,125 +46,62 @@ impl Mesh {
             .as_ref()
             .ok_or_else(|| Error::new("the nodes are on no network of their own"))
     }
-}
 
-/// What a mesh needs before its nodes start.
-struct Making<'m> {
-    programs: &'m Programs,
-    network: &'m Network,
-    directory: &'m Path,
-}
-
-impl Making<'_> {
-    fn file(&self, name: &str) -> PathBuf {
-        self.directory.join(name)
+    /// Writes a cluster's certificates and configurations. Starts nothing.
+    pub(crate) fn set_up(plan: ClusterPlan<'_>) -> Result<Self, Error> {
+        let programs = Programs::find()?;
+        let directory = tempfile::Builder::new().prefix("meshkit-test-").tempdir();
+        let directory = directory.doing("making a directory")?;
+        let mut info = match plan.credentials {
+            Some(shared) => shared.clone(),
+            None => setup::credentials(&programs, plan.mesh, directory.path())?,
+        };
+        let mut nodes = Vec::new();
+        for id in 1..=plan.nodes {
+            let place = plan.places_before + id;
+            let addresses = match &plan.network {
+                Some(network) => [network.api(place), network.raft(place)],
+                None => free_addresses()?,
+            };
+            nodes.push(Node::at(id, addresses, &directory.path().join(format!("node-{id}"))));
+        }
+        for node in &nodes {
+            setup::node(&programs, &info, plan.cluster, node, &nodes)?;
+        }
+        let id = plan.cluster.to_owned();
+        info.clusters = vec![Cluster { id, nodes }];
+        info.context = directory.path().join("admin.toml");
+        let mut mesh = Self::open(directory, info, plan.environment)?;
+        (mesh.network, mesh.places_before) = (plan.network, plan.places_before);
+        Ok(mesh)
     }
 
-    fn run<S: AsRef<OsStr>>(&self, arguments: &[S]) -> Result<(), Error> {
+    /// Runs `meshkit-node init` for node 1.
+    pub(crate) fn init(&self) -> Result<(), Error> {
+        let arguments = ["init".as_ref(), "--config".as_ref(), self.node(1)?.config.as_os_str()];
         self.programs.node(arguments).ok().map(drop)
     }
 
-    fn all(&self) -> Result<DevFile, Error> {
-        let path = |name: &str| self.file(name).to_string_lossy().into_owned();
-        self.run(&["certs", "ca", "--mesh", MESH, "--out", &path("ca")])?;
-        self.run(&["certs", "jwt-key", "--out", &path("jwt")])?;
-        let nodes = (1..=self.network.nodes()).map(|id| self.node(id));
-        let nodes = nodes.collect::<Result<Vec<_>, _>>()?;
-        if let Some(first) = nodes.first() {
-            self.run(&["init".as_ref(), "--config".as_ref(), first.config.as_os_str()])?;
+    /// Begins a new mesh on empty nodes, and waits until all are ready.
+    pub(crate) fn found(&mut self) -> Result<(), Error> {
+        self.init()?;
+        for node in self.ids() {
+            self.restart(node)?;
         }
-        let [read, observe, operate, admin, admin2] = TOKENS.map(|(name, subject, scope)| {
-            let (key, out) = (path("jwt.key"), path(&format!("{name}.signed")));
-            let words = [
-                "certs",
-                "token",
-                "--key",
-                &key,
-                "--mesh",
-                MESH,
-                "--subject",
-                subject,
-                "--scope",
-                scope,
-            ];
-            self.run(&[&words[..], &["--out", &out]].concat())?;
-            let text = std::fs::read_to_string(&out).doing(&out)?;
-            Ok(text.trim().to_owned())
-        });
-        Ok(DevFile {
-            mesh: MESH.to_owned(),
-            ca: self.file("ca.crt"),
-            context: self.file("admin.toml"),
-            tokens: Tokens {
-                read: read?,
-                observe: observe?,
-                operate: operate?,
-                admin: admin?,
-                admin2: admin2?,
-            },
-            clusters: vec![Cluster {
-                id: CLUSTER.to_owned(),
-                nodes,
-            }],
-        })
+        for node in self.ids() {
+            self.wait_ready(node, READY_WITHIN)
+                .map_err(|error| Error::new(format!("{error}\n{}", self.logs())))?;
+        }
+        Ok(())
     }
 
-    /// A node's certificate and configuration.
-    fn node(&self, id: u64) -> Result<Node, Error> {
-        let directory = self.file(&format!("node-{id}"));
-        std::fs::create_dir_all(&directory).doing(directory.display())?;
-        let node = Node {
-            id,
-            pid: 0,
-            api: format!("https://{}", self.network.api(id)),
-            raft: self.network.raft(id),
-            config: directory.join("node.toml"),
-            data: directory.join("data"),
-            log: directory.join("node.log"),
-        };
-        let host = |address: String| address.split(':').next().unwrap_or_default().to_owned();
-        let text = |path: PathBuf| path.to_string_lossy().into_owned();
-        let (api, raft) = (self.network.api(id), self.network.raft(id));
-        self.run(&[
-            "certs",
-            "node",
-            "--ca",
-            &text(self.file("ca.crt")),
-            "--ca-key",
-            &text(self.file("ca.key")),
-            "--mesh",
-            MESH,
-            "--cluster",
-            CLUSTER,
-            "--node",
-            &id.to_string(),
-            "--host",
-            &host(api.clone()),
-            "--host",
-            &host(raft.clone()),
-            "--out",
-            &text(directory.join("node")),
-        ])?;
-        let members = (1..=self.network.nodes()).map(|member| {
-            format!(
-                "[[mesh.members]]\nid = {member}\nraft = {:?}\napi = {:?}\n\n",
-                self.network.raft(member),
-                self.network.api(member)
-            )
-        });
-        let written = format!(
-            "[node]\nid = {id}\ndata_dir = {data:?}\n\n[mesh]\nid = {MESH:?}\ncluster = {CLUSTER:?}\n\n{members}\
-             [api]\nlisten = {api:?}\nadvertise = {api:?}\n\n\
-             [raft]\nlisten = {raft:?}\nadvertise = {raft:?}\n\n\
-             [storage]\nballast_bytes = 4194304\n\n\
-             [tls]\nca_file = {ca:?}\ncert_file = \"node.crt\"\nkey_file = \"node.key\"\n\n\
-             [auth]\nkey_files = [{keys:?}]\n",
-            data = node.data,
-            members = members.collect::<String>(),
-            ca = self.file("ca.crt"),
-            keys = self.file("jwt.pub"),
-        );
-        std::fs::write(&node.config, written).doing(node.config.display())?;
-        Ok(node)
+    /// Returns the places of the nodes in their network.
+    pub(crate) fn places(&self) -> Vec<u64> {
+        self.ids().iter().map(|id| self.places_before + id).collect()
+    }
+
+    /// Returns the variables that every node is started with.
+    pub(crate) fn environment(&self) -> &[(String, String)] {
+        &self.environment
     }
 }

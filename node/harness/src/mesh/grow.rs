@@ -7,7 +7,7 @@ use std::process::Stdio;
 use super::Mesh;
 use crate::error::Doing;
 use crate::process::Running;
-use crate::{Error, Node, free_addresses};
+use crate::{Error, Node, free_addresses, setup};
 
 impl Mesh {
     /// Makes a directory, a certificate and a configuration for a node that is no member yet, on free ports. It counts
@@ -28,52 +28,8 @@ impl Mesh {
     /// # Errors
     /// As [`Mesh::new_node`].
     pub fn prepare(&self, id: u64, directory: &Path) -> Result<Node, Error> {
-        std::fs::create_dir_all(directory).doing(directory.display())?;
-        let ca_key = self.info.ca.with_extension("key");
-        let cluster = &self.info.clusters[0].id;
-        let certificate = directory.join("node");
-        let issued = self.programs.node([
-            "certs".as_ref(),
-            "node".as_ref(),
-            "--ca".as_ref(),
-            self.info.ca.as_os_str(),
-            "--ca-key".as_ref(),
-            ca_key.as_os_str(),
-            "--mesh".as_ref(),
-            self.info.mesh.as_ref(),
-            "--cluster".as_ref(),
-            cluster.as_ref(),
-            "--node".as_ref(),
-            id.to_string().as_ref(),
-            "--host".as_ref(),
-            "127.0.0.1".as_ref(),
-            "--out".as_ref(),
-            certificate.as_os_str(),
-        ]);
-        issued.ok()?;
-        let [api_address, raft_address] = free_addresses()?;
-        let node = Node {
-            id,
-            pid: 0,
-            api: format!("https://{api_address}"),
-            raft: raft_address.clone(),
-            config: directory.join("node.toml"),
-            data: directory.join("data"),
-            log: directory.join("node.log"),
-        };
-        let text = format!(
-            "[node]\nid = {id}\ndata_dir = {data:?}\n\n[mesh]\nid = {mesh:?}\ncluster = {cluster:?}\n\n\
-             [api]\nlisten = {api_address:?}\nadvertise = {api_address:?}\n\n\
-             [raft]\nlisten = {raft_address:?}\nadvertise = {raft_address:?}\n\n\
-             [storage]\nballast_bytes = 4194304\n\n\
-             [tls]\nca_file = {ca:?}\ncert_file = \"node.crt\"\nkey_file = \"node.key\"\n\n\
-             [auth]\nkey_files = [{keys:?}]\n",
-            data = node.data,
-            mesh = self.info.mesh,
-            ca = self.info.ca,
-            keys = self.info.ca.with_file_name("jwt.pub"),
-        );
-        std::fs::write(&node.config, text).doing(node.config.display())?;
+        let node = Node::at(id, free_addresses()?, directory);
+        setup::node(&self.programs, &self.info, &self.info.clusters[0].id, &node, &[])?;
         Ok(node)
     }
 
