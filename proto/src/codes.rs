@@ -109,8 +109,10 @@ codes! {
     NotLeader: "not_leader", 307, Unavailable, 3, true;
     /// Not at the moment.
     Unavailable: "unavailable", 503, Unavailable, 3, true;
-    /// This cluster is passive.
+    /// This cluster is passive, fenced, or without its mesh lease.
     NotActive: "not_active", 503, Unavailable, 3, true;
+    /// A planned failover has paused writes.
+    HandingOver: "handing_over", 503, Unavailable, 3, true;
     /// The revision has not happened yet.
     Future: "future", 503, Unavailable, 3, true;
     /// No answer in time.

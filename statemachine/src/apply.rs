@@ -3,16 +3,20 @@
 //! `apply` takes an entry and the state, and nothing else: no clock, no randomness, no IO. Every node that applies the
 //! same entries in the same order has the same state, however the entries were batched.
 
+mod gate;
+mod replicate;
+
 use std::sync::Arc;
 
 use crate::{
-    Change, Checks, Conditions, Effects, Entry, Event, Handler, Hash, Idempotency, MeshState, Origin, Outcome,
-    Position, Preview, Proposal, Recorded, RecoverMesh, Rejection, Replicated, ReplicationRefused, RestoreMesh,
-    Revision, Rule, Stamp, State, TimelineId, Unit, View, audit, check, cluster,
+    Change, Checks, Conditions, Effects, Entry, Event, FEATURE_LEVEL, Handler, Idempotency, MeshState, Origin, Outcome,
+    Position, Preview, Proposal, Recorded, Rejection, ReplicationRefused, Revision, Rule, Stamp, State, Unit, View,
+    check, cluster,
     command::Command,
     idempotency::Verdict,
     record::{Kind, Meta},
     rows::RowChange,
+    seed,
     staging::{self, Staged},
 };
 
@@ -35,7 +39,7 @@ pub struct Applied {
 pub enum Answer {
     /// It took a revision; the unit says whether it took effect.
     Recorded(Arc<Recorded>),
-    /// It took no revision, because the mesh is not initialized.
+    /// It took no revision, because the mesh is not initialized, is frozen, or is not active in this cluster.
     Refused(Rejection),
     /// A replicated unit that is part of the state already.
     AlreadyHere,
@@ -43,14 +47,35 @@ pub enum Answer {
     ReplicationRefused(ReplicationRefused),
     /// A change of the cluster partition.
     Cluster(cluster::Outcome),
+    /// The results of a batch's items. A refused unit is the last.
+    Batch(Vec<Answer>),
+    /// The result of a step of seeding.
+    Seed(Result<seed::Outcome, seed::Refused>),
+}
+
+impl Answer {
+    /// Returns the units that the entry added to the history, in order.
+    pub fn units(&self) -> impl DoubleEndedIterator<Item = &Arc<Recorded>> {
+        let answers = match self {
+            Self::Batch(answers) => answers.as_slice(),
+            single => std::slice::from_ref(single),
+        };
+        answers.iter().filter_map(|answer| match answer {
+            Self::Recorded(recorded) => Some(recorded),
+            _ => None,
+        })
+    }
 }
 
 /// Applies one entry.
 pub fn apply(state: &mut State, entry: &Entry) -> Applied {
     let mut rows = Vec::new();
     let answer = match entry {
-        Entry::Command(proposal) => command(&mut state.mesh, proposal, &mut rows, Run::ToCommit),
-        Entry::Replicated(replicated) => repeat(&mut state.mesh, replicated, &mut rows),
+        Entry::Command(proposal) => commit_command(state, proposal, &mut rows),
+        Entry::Replicated(one) => replicate::repeat(state, &one.unit, one.chain, FEATURE_LEVEL, &mut rows),
+        Entry::Batch(batch) => Answer::Batch(replicate::batch(state, batch, &mut rows)),
+        Entry::Seed(_) => Answer::Seed(seed::admit(state)),
+        Entry::Cluster(command) if gate::is_outdated(state, command) => Answer::Cluster(cluster::Outcome::Unchanged),
         Entry::Cluster(command) => Answer::Cluster(state.cluster.apply(command, &mut rows)),
     };
     Applied { answer, rows }
@@ -59,7 +84,7 @@ pub fn apply(state: &mut State, entry: &Entry) -> Applied {
 /// What a command would come to once everybody agrees who has to: the same code, on a clone.
 #[must_use]
 pub fn dry_run(state: &State, proposal: &Proposal) -> Answer {
-    command(&mut state.mesh.clone(), proposal, &mut Vec::new(), Run::ToShow(None))
+    command(&mut state.clone(), proposal, &mut Vec::new(), Run::ToShow(None))
 }
 
 /// The same with every check that was made on the way.
@@ -67,7 +92,7 @@ pub fn dry_run(state: &State, proposal: &Proposal) -> Answer {
 pub fn preview(state: &State, proposal: &Proposal) -> Preview {
     let checks = Checks::default();
     let answer = command(
-        &mut state.mesh.clone(),
+        &mut state.clone(),
         proposal,
         &mut Vec::new(),
         Run::ToShow(Some(&checks)),
@@ -93,16 +118,32 @@ enum Run<'a> {
     ToShow(Option<&'a Checks>),
 }
 
-fn command(mesh: &mut MeshState, proposal: &Proposal, rows: &mut Vec<RowChange>, run: Run<'_>) -> Answer {
+fn commit_command(state: &mut State, proposal: &Proposal, rows: &mut Vec<RowChange>) -> Answer {
+    command(state, proposal, rows, Run::ToCommit)
+}
+
+fn command(state: &mut State, proposal: &Proposal, rows: &mut Vec<RowChange>, run: Run<'_>) -> Answer {
+    let (unit, bytes) = match build_unit(state, proposal, run) {
+        Ok(built) => built,
+        Err(rejection) => return Answer::Refused(rejection),
+    };
+    let recorded = state.mesh.commit(unit, bytes, rows);
+    if let (Command::Seize(_), Outcome::Applied { .. }) = (&proposal.command, &recorded.unit.outcome) {
+        gate::record_takeover(state, &recorded.unit, rows);
+    }
+    Answer::Recorded(Arc::new(recorded))
+}
+
+/// Returns a command's unit with its bytes, or the rejection if it takes no revision.
+fn build_unit(state: &State, proposal: &Proposal, run: Run<'_>) -> Result<(Unit, Vec<u8>), Rejection> {
     let Proposal {
         stamp,
         origin,
         conditions: _,
         command,
     } = proposal;
-    let Some(position) = next_position(mesh, command) else {
-        return Answer::Refused(Rejection::MeshNotInitialized);
-    };
+    let (mesh, admission) = (&state.mesh, gate::admit(state, command)?);
+    let position = next_position(mesh, command).ok_or(Rejection::MeshNotInitialized)?;
     let stamp = Stamp {
         mesh_time_ms: stamp.mesh_time_ms.max(mesh.stamp.mesh_time_ms),
         wall_ms: stamp.wall_ms,
@@ -144,7 +185,8 @@ fn command(mesh: &mut MeshState, proposal: &Proposal, rows: &mut Vec<RowChange>,
         unit.position = taken(mesh, position, &unit.outcome);
         bytes = unit.encode_at(level);
     }
-    Answer::Recorded(Arc::new(mesh.commit(unit, bytes, rows)))
+    admission.check(&unit.outcome)?;
+    Ok((unit, bytes))
 }
 
 /// The position that a command takes if it takes effect: the next on the timeline or on the one that it begins, or the
@@ -153,11 +195,7 @@ fn next_position(mesh: &MeshState, command: &Command) -> Option<Position> {
     let timeline = match (mesh.mesh(), command) {
         (None, Command::InitMesh(init)) => init.timeline,
         (None, _) => return None,
-        (
-            Some(_),
-            Command::RestoreMesh(RestoreMesh { timeline, .. }) | Command::RecoverMesh(RecoverMesh { timeline, .. }),
-        ) => *timeline,
-        (Some(_), _) => mesh.position.timeline,
+        (Some(_), _) => command.handler().new_timeline().unwrap_or(mesh.position.timeline),
     };
     Some(Position {
         timeline,
@@ -356,46 +394,6 @@ fn next_meta(view: &View<'_>, before: Option<&Meta>) -> Meta {
         changed_wall_ms: view.stamp.wall_ms,
         ..before
     }
-}
-
-/// Repeats what another cluster's apply decided.
-fn repeat(mesh: &mut MeshState, replicated: &Replicated, rows: &mut Vec<RowChange>) -> Answer {
-    let unit = match Unit::decode(&replicated.unit) {
-        Ok(unit) => unit,
-        Err(error) => return Answer::ReplicationRefused(ReplicationRefused::Damaged(error.to_string())),
-    };
-    let here = mesh.position;
-    if unit.position.timeline == here.timeline && unit.position.revision <= here.revision {
-        return Answer::AlreadyHere;
-    }
-    if let Err(refused) = follows(here, &unit) {
-        return Answer::ReplicationRefused(refused);
-    }
-    let chain: Hash = audit::extend(mesh.chain, &replicated.unit);
-    if chain != replicated.chain {
-        let why = format!("the chain here comes to {chain}, at the origin to {}", replicated.chain);
-        return Answer::ReplicationRefused(ReplicationRefused::Damaged(why));
-    }
-    Answer::Recorded(Arc::new(mesh.commit(unit, replicated.unit.clone(), rows)))
-}
-
-fn follows(here: Position, unit: &Unit) -> Result<(), ReplicationRefused> {
-    if unit.parent == here {
-        return Ok(());
-    }
-    let same_line = unit.parent.timeline == here.timeline || here.timeline == TimelineId::default();
-    if same_line && unit.parent.revision > here.revision {
-        let found = unit.position.revision;
-        return Err(ReplicationRefused::Gap {
-            expected: here.revision.next(),
-            found,
-        });
-    }
-    Err(ReplicationRefused::Diverged {
-        expected: here.timeline,
-        found: unit.parent.timeline,
-        at: here.revision,
-    })
 }
 
 /// The kind and id that an audit target names: `peer/p1`.

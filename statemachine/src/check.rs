@@ -152,6 +152,16 @@ rules! {
     CLUSTER_STEP_ALLOWED: "cluster_transition", "the cluster's state leads to the one asked for";
     /// Promote.
     CLUSTER_FOLLOWS: "replication_not_configured", "the cluster follows the active one";
+    /// Planned failover.
+    CLUSTER_NOT_ACTIVE: "already_active", "the cluster is not the active one";
+    /// Planned failover.
+    CLUSTER_SEEDED: "cluster_not_ready", "the cluster is seeded";
+    /// Planned failover.
+    NO_FAILOVER_RUNS: "failover_in_progress", "no other failover is running";
+    /// Any failover.
+    TIMELINES_BELOW_LIMIT: "resource_exhausted", "there is room for one more timeline";
+    /// Compact. Shown only if a cluster holds history.
+    HISTORY_NOT_HELD: "history_held", "no passive cluster still needs the history";
     /// Config.
     SETTINGS_KNOWN: "invalid_argument", "every setting is known and within its range";
     /// Compact.

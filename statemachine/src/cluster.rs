@@ -1,153 +1,33 @@
 //! The cluster partition: what belongs to one Raft group and never leaves it. Takes no revisions of the mesh.
 
+use std::sync::Arc;
+
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
 mod alarm;
 mod apply;
+mod command;
+mod fencing;
 mod invitation;
 mod key;
+mod note;
 
+use self::note::RecentNotes;
 pub use self::{
     alarm::{Alarm, AlarmKind},
+    command::Command,
+    fencing::{Fence, FenceCause, Vote},
     invitation::{Invitation, InvitationRefused},
     key::{KnownKey, MemberKey},
+    note::{ENDORSEMENT_TTL_MS, Note, NoteKind, REFUSAL_NOTES_PER_HOUR},
 };
 
 use crate::{
-    ClusterId, Hash, NodeId, Stamp, audit,
+    ClusterId, Hash, NodeId, audit,
     codec::{self, Format},
     rows::{RowChange, Table},
 };
-
-/// A change of the cluster partition.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Command {
-    /// A node tells what it runs. Also names the cluster, the first time.
-    DescribeNode {
-        /// The leader's clocks.
-        stamp: Stamp,
-        /// The cluster.
-        cluster: ClusterId,
-        /// The node.
-        node: NodeId,
-        /// What it runs.
-        facts: NodeFacts,
-    },
-    /// A node is out for good and may not come back under its id.
-    RemoveNode {
-        /// The leader's clocks.
-        stamp: Stamp,
-        /// The node.
-        node: NodeId,
-        /// Who removed it.
-        actor: String,
-        /// Why.
-        reason: String,
-    },
-    /// A new node may join, once, with a secret. Takes the place of an earlier invitation of the same node.
-    InviteNode {
-        /// The leader's clocks.
-        stamp: Stamp,
-        /// The node.
-        node: NodeId,
-        /// SHA-256 of the secret in its join token.
-        secret: Hash,
-        /// For how long, in ms of mesh time.
-        ttl_ms: u64,
-        /// Who invited it.
-        actor: String,
-        /// Why.
-        reason: String,
-    },
-    /// A node makes use of its invitation. It becomes a member by a change of Raft's own membership, which follows.
-    AdmitNode {
-        /// The leader's clocks.
-        stamp: Stamp,
-        /// The node.
-        node: NodeId,
-        /// SHA-256 of the secret that it showed.
-        secret: Hash,
-        /// `host:port` of its API.
-        api: String,
-        /// `host:port` of its node-to-node port.
-        raft: String,
-    },
-    /// Something is wrong with a node.
-    RaiseAlarm {
-        /// The leader's clocks.
-        stamp: Stamp,
-        /// The node.
-        node: NodeId,
-        /// What.
-        kind: AlarmKind,
-        /// With measured value and limit, in one line.
-        detail: String,
-    },
-    /// It is well again, or an operator says so.
-    ClearAlarm {
-        /// The leader's clocks.
-        stamp: Stamp,
-        /// The node.
-        node: NodeId,
-        /// What.
-        kind: AlarmKind,
-        /// Who says so.
-        actor: String,
-        /// Why.
-        reason: String,
-    },
-    /// A node proves itself by another key from now on. Since feature level 3.
-    RecordKey {
-        /// The leader's clocks.
-        stamp: Stamp,
-        /// The node.
-        node: NodeId,
-        /// The key, as its certificate has it.
-        key: MemberKey,
-    },
-}
-
-impl Command {
-    /// The feature level that a program has to know to apply it.
-    #[must_use]
-    pub fn level(&self) -> u32 {
-        match self {
-            Self::DescribeNode { .. }
-            | Self::RemoveNode { .. }
-            | Self::InviteNode { .. }
-            | Self::AdmitNode { .. }
-            | Self::RaiseAlarm { .. }
-            | Self::ClearAlarm { .. } => 1,
-            Self::RecordKey { .. } => 3,
-        }
-    }
-
-    /// Returns true if it is what a node reports of itself, so that the node may carry it to the leader.
-    #[must_use]
-    pub fn is_report_of(&self, reporter: NodeId) -> bool {
-        match self {
-            Self::DescribeNode { node, .. }
-            | Self::RaiseAlarm { node, .. }
-            | Self::ClearAlarm { node, .. }
-            | Self::RecordKey { node, .. } => *node == reporter,
-            Self::RemoveNode { .. } | Self::InviteNode { .. } | Self::AdmitNode { .. } => false,
-        }
-    }
-
-    /// The leader's clocks, to be stamped when it is proposed.
-    pub fn stamp_mut(&mut self) -> &mut Stamp {
-        match self {
-            Self::DescribeNode { stamp, .. }
-            | Self::RemoveNode { stamp, .. }
-            | Self::InviteNode { stamp, .. }
-            | Self::AdmitNode { stamp, .. }
-            | Self::RaiseAlarm { stamp, .. }
-            | Self::ClearAlarm { stamp, .. }
-            | Self::RecordKey { stamp, .. } => stamp,
-        }
-    }
-}
 
 /// What a node runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -231,6 +111,9 @@ pub struct ClusterState {
     pub(crate) invitations: OrdMap<NodeId, Invitation>,
     pub(crate) alarms: OrdMap<(NodeId, AlarmKind), Alarm>,
     pub(crate) keys: OrdMap<NodeId, KnownKey>,
+    pub(crate) fence: Option<Fence>,
+    pub(crate) vote: Option<Vote>,
+    pub(crate) notes: Arc<RecentNotes>,
     pub(crate) chain: Hash,
     pub(crate) sequence: u64,
 }
@@ -245,6 +128,9 @@ enum Row {
     /// One entry of the partition's own audit chain.
     Audit(Command, Hash),
     Key(NodeId, KnownKey),
+    Fence(Fence),
+    Vote(Vote),
+    Notes(Arc<RecentNotes>),
 }
 
 impl ClusterState {
@@ -344,6 +230,9 @@ impl ClusterState {
             Row::Key(node, key) => {
                 self.keys.insert(node, key);
             }
+            Row::Fence(fence) => self.fence = Some(fence),
+            Row::Vote(vote) => self.vote = Some(vote),
+            Row::Notes(notes) => self.notes = notes,
             Row::Audit(command, _) => {
                 replayed.apply(&command, &mut Vec::new());
             }
@@ -361,6 +250,9 @@ impl ClusterState {
             invitations,
             alarms,
             keys,
+            fence,
+            vote,
+            notes,
             chain,
             sequence,
         } = self;
@@ -370,6 +262,9 @@ impl ClusterState {
             && *invitations == replayed.invitations
             && *alarms == replayed.alarms
             && *keys == replayed.keys
+            && *fence == replayed.fence
+            && *vote == replayed.vote
+            && *notes == replayed.notes
             && *chain == replayed.chain
             && *sequence == replayed.sequence
     }
@@ -388,9 +283,25 @@ pub fn audit_key(sequence: u64) -> Vec<u8> {
 /// # Errors
 /// The row does not decode.
 pub fn audit_hash(value: &[u8]) -> Result<Option<Hash>, codec::Error> {
+    Ok(audit_entry(value)?.map(|(_, hash)| hash))
+}
+
+/// Returns the command in a row of [`audit_key`], with the chain's hash after it.
+///
+/// # Errors
+/// The row does not decode.
+pub fn audit_entry(value: &[u8]) -> Result<Option<(Command, Hash)>, codec::Error> {
     Ok(match codec::decode::<Row>(Format::Cluster, value)? {
-        Row::Audit(_, hash) => Some(hash),
-        Row::Cluster(_) | Row::Node(..) | Row::Removed(_) | Row::Invitation(..) | Row::Alarm(..) | Row::Key(..) => None,
+        Row::Audit(command, hash) => Some((command, hash)),
+        Row::Cluster(_)
+        | Row::Node(..)
+        | Row::Removed(_)
+        | Row::Invitation(..)
+        | Row::Alarm(..)
+        | Row::Key(..)
+        | Row::Fence(_)
+        | Row::Vote(_)
+        | Row::Notes(_) => None,
     })
 }
 

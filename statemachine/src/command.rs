@@ -6,14 +6,16 @@
 use serde::{Deserialize, Serialize};
 
 use crate::handlers::{
-    AdvanceDrainPeers, AdvancePlan, AdvanceReshape, ApprovePlan, ApproveStaged, BeginMoves, BeginSession, CancelPlan,
-    CompactHistory, CreateNamespace, CreateNamespaceWithRebalance, CreatePlan, DeleteNamespace, DrainPeerWithTerms,
-    DrainPeers, EndMoveStep, EndSessions, EndStaged, ExpireDrain, ExpirePlans, HoldShard, MoveShard, ObservePeers,
-    PatchPeerSpec, PausePlan, PlaceCopies, RecordChange, RejectPlan, RejectStaged, ReshapeNamespace, ResumePlan,
-    RollbackPlan, SetNamespacePolicy, SetRebalancePolicy, SetRebalancer, ShapeNamespace,
+    AbortFailover, AdvanceDrainPeers, AdvancePlan, AdvanceReshape, ApprovePlan, ApproveStaged, BeginFailover,
+    BeginMoves, BeginSession, CancelPlan, ChangeVoters, CompactHistory, CreateNamespace, CreateNamespaceWithRebalance,
+    CreatePlan, DeleteNamespace, DrainPeerWithTerms, DrainPeers, EndMoveStep, EndSessions, EndStaged, EnrollCluster,
+    ExpireDrain, ExpirePlans, FinishFailover, Freeze, HandOver, HoldShard, ImportTail, MoveShard, ObservePeers,
+    PatchPeerSpec, PausePlan, PlaceCopies, Reclaim, RecordChange, RecordProgress, RejectPlan, RejectStaged,
+    ReshapeNamespace, ResumePlan, RollbackPlan, Seize, SetConfigWithWitness, SetNamespacePolicy, SetRebalancePolicy,
+    SetRebalancer, SettleVoters, ShapeNamespace,
 };
 use crate::{
-    Checks, Event, MeshState, Origin, Position, Record, Rejection, Rule, Stamp,
+    Checks, Event, MeshState, Origin, Position, Record, Rejection, Rule, Stamp, TimelineId,
     handlers::{
         AdvanceDrain, ApplyCluster, CancelOperation, ChangeNodes, CheckpointAudit, CordonPeer, DemoteCluster,
         DeregisterPeer, DrainPeer, FinalizeUpgrade, InitMesh, PatchPeer, PromoteCluster, RecordBackup, RecordRefusals,
@@ -34,6 +36,11 @@ pub trait Handler {
     /// The first feature level at which it may be proposed: below it, there may be nodes that cannot read it.
     fn level(&self) -> u32 {
         1
+    }
+
+    /// Returns the timeline that the command begins if it takes effect.
+    fn new_timeline(&self) -> Option<TimelineId> {
+        None
     }
 
     /// Who has to agree to it beside whoever asks, by the rules as they are now.
@@ -227,4 +234,28 @@ table! {
     SetRebalancer,
     SetRebalancePolicy,
     CreateNamespaceWithRebalance,
+    SetConfigWithWitness,
+    EnrollCluster,
+    RecordProgress,
+    ChangeVoters,
+    SettleVoters,
+    BeginFailover,
+    Freeze,
+    AbortFailover,
+    HandOver,
+    FinishFailover,
+    Seize,
+    Reclaim,
+    ImportTail,
+}
+
+impl Command {
+    /// Returns true if the command settles which cluster is active. It runs during a freeze and needs no mesh lease.
+    #[must_use]
+    pub fn is_role_change(&self) -> bool {
+        matches!(
+            self,
+            Self::HandOver(_) | Self::AbortFailover(_) | Self::Seize(_) | Self::Reclaim(_)
+        )
+    }
 }

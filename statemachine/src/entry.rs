@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Command, Hash, NodeId, Revision, TimelineId, cluster};
+use crate::{Command, Hash, NodeId, Revision, TimelineId, cluster, seed};
 
 /// One entry of the log. Nothing else changes state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -13,6 +13,10 @@ pub enum Entry {
     Replicated(Replicated),
     /// A change of this cluster's own partition. Takes no revision.
     Cluster(cluster::Command),
+    /// Several commands or replicated units. Since feature level 3.
+    Batch(Batch),
+    /// A step of seeding this cluster from another one. Since feature level 3.
+    Seed(seed::Seed),
 }
 
 impl Entry {
@@ -21,15 +25,49 @@ impl Entry {
     #[must_use]
     pub fn level(&self) -> u32 {
         match self {
-            Self::Command(proposal) => match &proposal.command {
-                Command::InitMesh(init) => init.feature_level,
-                Command::FinalizeUpgrade(finalize) => finalize.to,
-                command => command.handler().level(),
-            },
+            Self::Command(proposal) => proposal.level(),
             Self::Replicated(_) => 1,
             Self::Cluster(command) => command.level(),
+            Self::Batch(batch) => batch.needed_level(),
+            Self::Seed(seed) => seed.level,
         }
     }
+}
+
+/// Several items in one log entry. Each takes its own revision.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Batch {
+    /// The feature level that the units need. An older node stops at the entry instead of calling them damaged.
+    pub level: u32,
+    /// The items, in order.
+    pub entries: Vec<BatchItem>,
+}
+
+impl Batch {
+    pub(crate) fn needed_level(&self) -> u32 {
+        let commands = self.entries.iter().filter_map(|item| match item {
+            BatchItem::Command(proposal) => Some(proposal.level()),
+            BatchItem::Unit { .. } => None,
+        });
+        commands.fold(self.level.max(3), u32::max)
+    }
+}
+
+/// An item of a [`Batch`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BatchItem {
+    /// A command of the active cluster.
+    Command(Box<Proposal>),
+    /// A unit of another cluster.
+    Unit {
+        /// The canonical bytes of the [`crate::Unit`].
+        #[serde(with = "serde_bytes")]
+        unit: Vec<u8>,
+        /// The chain's hash after the unit, at its origin.
+        chain: Hash,
+        /// The digest after the unit, at its origin.
+        digest: Hash,
+    },
 }
 
 /// A command with everything that apply may know about it.
@@ -43,6 +81,16 @@ pub struct Proposal {
     pub conditions: Conditions,
     /// What to do.
     pub command: Command,
+}
+
+impl Proposal {
+    fn level(&self) -> u32 {
+        match &self.command {
+            Command::InitMesh(init) => init.feature_level,
+            Command::FinalizeUpgrade(finalize) => finalize.to,
+            command => command.handler().level(),
+        }
+    }
 }
 
 /// A command that has not been given its times yet: what a node hands to the leader loop of consensus.
@@ -177,4 +225,13 @@ pub enum ReplicationRefused {
     /// The bytes do not decode, or do not hash to the chain.
     #[error("the unit is damaged: {0}")]
     Damaged(String),
+    /// The active cluster takes no units from others.
+    #[error("this cluster is active")]
+    Active,
+    /// The unit leads to another state here than at its origin. The cluster must be seeded again.
+    #[error("the digest after revision {revision} differs from the origin's")]
+    DigestDiffers {
+        /// The unit's revision.
+        revision: Revision,
+    },
 }

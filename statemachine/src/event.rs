@@ -3,9 +3,11 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ApprovalId, ClusterId, Epoch, Hash, MeshId, NamespaceId, NodeId, OperationId, PeerId, PlanId, Revision, Timeline,
+    ApprovalId, ClusterId, Epoch, Hash, ImportVerdict, MeshId, NamespaceId, NodeId, OperationId, PeerId, PlanId,
+    Revision, Timeline,
     record::{
         ApprovalState, Guardrail, Health, MoveStep, OperationState, PlanState, RebalancerState, ShardId, ShardStatus,
+        VoterConfig,
     },
 };
 
@@ -191,6 +193,23 @@ pub enum Event {
     },
     /// The rebalancer entered a state.
     RebalancerChanged(RebalancerState),
+    /// A cluster joined the topology.
+    ClusterEnrolled(ClusterId),
+    /// A change of voters began or was settled.
+    VotersChanged(VoterConfig),
+    /// A planned failover began this timeline.
+    MeshHandedOver(Timeline),
+    /// An emergency promotion began this timeline.
+    MeshSeized(Timeline),
+    /// The active cluster began this timeline after an abandoned promotion.
+    EpochReclaimed(Timeline),
+    /// A page of a tail was imported.
+    TailImported {
+        /// The tail's id.
+        tail: String,
+        /// The verdict on each unit, by its revision in the tail.
+        verdicts: Vec<(Revision, ImportVerdict)>,
+    },
 }
 
 /// A request that was refused before it became a command.

@@ -142,6 +142,11 @@ pub(crate) struct RowUpdate {
 const EXPIRED_PER_COMMAND_MAX: usize = 64;
 
 impl Table {
+    /// Returns the request hash and the revision of a remembered key, even if it is due to expire.
+    pub fn look_up(&self, principal: &str, key: &str) -> Option<(Hash, Revision)> {
+        self.get(principal, key).map(|entry| (entry.request, entry.revision))
+    }
+
     /// Judges a request at a mesh time.
     pub fn judge(&self, principal: &str, given: &Idempotency, now_ms: u64, settings: &Settings) -> Verdict {
         if let Some(entry) = self

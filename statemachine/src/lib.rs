@@ -22,6 +22,7 @@ pub mod protection;
 pub mod rebalance;
 pub mod record;
 pub mod rows;
+pub mod seed;
 pub mod selector;
 pub mod staging;
 pub mod strategy;
@@ -35,7 +36,9 @@ mod idempotency;
 mod ids;
 mod position;
 mod rejection;
+mod role;
 mod state;
+mod term;
 mod unit;
 
 pub use self::{
@@ -43,7 +46,10 @@ pub use self::{
     check::{Check, Checks, Preview, Rule},
     cluster::ClusterState,
     command::{Command, Effects, Handler, View},
-    entry::{Conditions, Entry, Idempotency, Origin, Proposal, Replicated, ReplicationRefused, Request, Stamp},
+    entry::{
+        Batch, BatchItem, Conditions, Entry, Idempotency, Origin, Proposal, Replicated, ReplicationRefused, Request,
+        Stamp,
+    },
     event::{Event, Refusal},
     handlers::*,
     ids::{
@@ -53,6 +59,8 @@ pub use self::{
     position::{Etag, Position, Timeline},
     record::Record,
     rejection::{CODES as REJECTION_CODES, Rejection, percent},
+    role::{Inactivity, Role},
     state::{LoadError, Loader, MeshState, Mismatch, PeersByStatus, RECENT_MAX, Recent, State, Tally},
+    term::{Term, next_epoch},
     unit::{Change, Outcome, Recorded, Unit},
 };

@@ -25,7 +25,7 @@ use std::{
 pub use census::{Census, Known, MASS_SILENCE, MassSilence};
 
 use crate::{
-    PeerId, Revision,
+    ClusterId, PeerId, Revision,
     clock::SLEW_MS_PER_S,
     record::{Health, Settings, ShardId},
 };
@@ -142,6 +142,10 @@ pub struct Report {
     pub telemetry: BTreeMap<String, u64>,
     /// The revision that its view of its shards is at.
     pub seen_revision: Revision,
+    /// The clusters that it can connect to.
+    pub reachable_clusters: Vec<ClusterId>,
+    /// The clusters that it cannot connect to.
+    pub unreachable_clusters: Vec<ClusterId>,
 }
 
 /// What is to be replicated, and what keeps the rest from it.

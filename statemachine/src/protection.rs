@@ -32,6 +32,9 @@ const ALSO: &[(&str, &str, u32)] = &[
     // Going back sets earlier values, and the same values can be set by hand.
     ("config.rollback", "config.set", SINCE),
     ("config.set", "config.rollback", SINCE),
+    // A failback promotes one cluster and demotes another.
+    ("clusters.failback", "clusters.promote", SINCE),
+    ("clusters.failback", "clusters.demote", SINCE),
     // An invitation adds a node.
     ("members.invite", "members.add", SINCE),
 ];
@@ -61,6 +64,9 @@ pub const FREE: &[(&str, &str)] = &[
     ("rebalance.cancel", "only keeps moves from beginning"),
     ("rebalance.pause", "only keeps moves from beginning"),
     ("rebalance.resume", "continues a plan that was approved"),
+    ("replication.deliver", "carries a hand-over that is already committed"),
+    ("replication.import", "skips every write that an approval rule covers"),
+    ("replication.reseed", "keeps all replaced history as a tail"),
     ("shards.cancel_move", "leaves the shard where it is"),
     ("shards.pause", "leaves the shard where it is"),
     ("shards.resume", "puts a shard back into service"),
@@ -141,6 +147,16 @@ pub(crate) fn approvers_of_settings(mesh: &MeshState, after: &Overrides) -> Appr
         .unwrap_or(Approvers::None)
 }
 
+/// Returns true for the name of a certificate that no binding gives a subject.
+pub(crate) fn is_certificate(actor: &str) -> bool {
+    actor.starts_with("spiffe://")
+}
+
+/// Returns true if two different names surely belong to different persons.
+pub(crate) fn are_comparable(one: &str, other: &str) -> bool {
+    is_certificate(one) == is_certificate(other)
+}
+
 /// Returns true if an action falls under a rule.
 #[must_use]
 pub fn is_protected(action: &str) -> bool {
@@ -202,6 +218,10 @@ mod tests {
         "rebalance.weight.backlog",
         "rebalance.weight.latency",
         "rebalance.weight.errors",
+        // These pace replication. A planned failover loses nothing at any lag.
+        "replication.hold",
+        "replication.bandwidth",
+        "failover.lag_max",
     ];
 
     #[test]

@@ -17,13 +17,15 @@ mod drains;
 mod shards;
 #[macro_use]
 mod level_3;
+#[macro_use]
+mod regions;
 
 use std::{fmt::Display, ops::RangeInclusive};
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ApprovalId, ClusterId, Etag, NamespaceId, OperationId, PeerId, PlanId, Revision,
+    ApprovalId, ClusterId, Epoch, Etag, Inactivity, NamespaceId, OperationId, PeerId, PlanId, Revision,
     record::{
         ApprovalState, Approvers, ClusterPhase, FencingToken, Guardrail, MoveStep, NamespacePhase, OperationState,
         PlanState, PlanVerb, Scope, ShardId, ShardStatus, Staleness,
@@ -31,13 +33,22 @@ use crate::{
 };
 
 // The order of sections, and of entries within them, is part of the encoding.
-rejections! { [general mesh approvals drains shards level_3] }
+rejections! { [general mesh approvals drains shards level_3 regions] }
 
 impl Rejection {
     pub(crate) fn invalid(field: impl Into<String>, why: impl Into<String>) -> Self {
         Self::InvalidArgument {
             field: field.into(),
             why: why.into(),
+        }
+    }
+
+    pub(crate) fn outdated(what: &str, found: impl Display, expected: impl Display) -> Self {
+        let (found, expected) = to_strings((found, expected));
+        Self::TopologyChanged {
+            what: what.to_owned(),
+            found,
+            expected,
         }
     }
 

@@ -134,7 +134,10 @@ fn leave<'a>(view: &View<'a>, command: &Command, approvers: Approvers) -> Option
     let (now_ms, actor) = (view.stamp.mesh_time_ms, &view.origin.actor);
     let mut approvals = view.mesh.approvals_before(None).map(|approval| &**approval);
     approvals.find(|approval| {
-        approval.requester() == actor && approval.command == *command && approval.gives_leave(now_ms, approvers)
+        approval.requester() == actor
+            && approval.command == *command
+            && approval.gives_leave(now_ms, approvers)
+            && !view.mesh.was_seized_after(approval.asked.revision)
     })
 }
 
@@ -180,14 +183,20 @@ fn is_housekeeping(kind: Kind) -> bool {
         | Kind::Certificate
         | Kind::Namespace
         | Kind::Shard
-        | Kind::Rebalancer => false,
+        | Kind::Rebalancer
+        | Kind::Topology => false,
     }
+}
+
+/// Returns the records that approvers agree to. The topology is left out, because replication keeps changing it.
+fn requested_puts(effects: &Effects) -> impl Iterator<Item = &Record> {
+    effects.puts.iter().filter(|put| put.kind() != Kind::Topology)
 }
 
 /// Hash over what effects change, and to what, as a feature level encodes it.
 fn digest(level: u32, effects: &Effects) -> Hash {
     let mut parts = Vec::with_capacity(effects.puts.len() + effects.deletes.len());
-    for put in &effects.puts {
+    for put in requested_puts(effects) {
         // Version and times are stamped when it is carried out; how the record was before is compared by its ETag.
         let mut put = put.clone();
         put.set_meta(Meta::default());
@@ -206,7 +215,7 @@ fn digest(level: u32, effects: &Effects) -> Hash {
 
 /// The records that effects replace or remove, and the target, as they are.
 fn reads(mesh: &MeshState, target: Option<(Kind, String)>, effects: &Effects) -> Vec<Read> {
-    let puts = effects.puts.iter().map(|put| (put.kind(), put.id()));
+    let puts = requested_puts(effects).map(|put| (put.kind(), put.id()));
     // An operation that begins has its id from the position that it begins at, so there is none to look for.
     let puts = puts.filter(|(kind, id)| *kind != Kind::Operation || mesh.meta(*kind, id).is_some());
     let deletes = effects.deletes.iter().cloned();
@@ -223,6 +232,10 @@ fn reads(mesh: &MeshState, target: Option<(Kind, String)>, effects: &Effects) ->
 
 /// The first record that has changed since the request was asked for, in words; none where all are as they were.
 pub(crate) fn moved(mesh: &MeshState, approval: &Approval) -> Option<String> {
+    // The cut tail may hold a rejection of this request.
+    if mesh.was_seized_after(approval.asked.revision) {
+        return Some("an emergency promotion has cut the history since".to_owned());
+    }
     approval.reads.iter().find_map(|read| {
         let now = mesh.meta(read.kind, &read.id).map(|meta| meta.etag());
         if now == read.etag {

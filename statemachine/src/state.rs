@@ -8,6 +8,7 @@ mod plans;
 mod records;
 mod scrub;
 mod shards;
+mod topology;
 mod write;
 
 use std::sync::Arc;
@@ -22,7 +23,9 @@ use crate::{
     codec::{self, Format},
     digest::Digest,
     idempotency,
-    record::{Certificate, Checkpoint, Cluster, Config, Mesh, Operation, Peer, PeerStatus, Session, Settings},
+    record::{
+        Certificate, Checkpoint, Cluster, Config, Mesh, Operation, Peer, PeerStatus, Session, Settings, Topology,
+    },
     rows::HeadRow,
 };
 
@@ -65,6 +68,7 @@ pub struct MeshState {
     // What the config record comes to.
     settings: Arc<Settings>,
     clusters: OrdMap<ClusterId, Row<Cluster>>,
+    topology: Option<Row<Topology>>,
     certificates: OrdMap<Hash, Row<Certificate>>,
     peers: OrdMap<PeerId, Row<Peer>>,
     operations: OrdMap<OperationId, Row<Operation>>,
@@ -176,10 +180,11 @@ impl MeshState {
         self.certificates.get(&id).map(|row| &*row.record)
     }
 
-    /// A session of a browser, ended ones included for a while.
+    /// A session of a browser, ended ones included for a while. An emergency promotion voids all earlier sessions.
     #[must_use]
     pub fn session(&self, id: Hash) -> Option<&Session> {
-        self.sessions.get(&id).map(|row| &*row.record)
+        let session = self.sessions.get(&id).map(|row| &*row.record);
+        session.filter(|session| !self.was_seized_after(session.meta.created.revision))
     }
 
     /// All sessions of browsers, in order of id.
@@ -346,6 +351,12 @@ impl MeshState {
     #[must_use]
     pub fn last_checkpoint(&self) -> Option<&Checkpoint> {
         self.checkpoints.get_max().map(|(_, row)| &*row.record)
+    }
+
+    /// Returns the request hash and the revision of an actor's idempotency key, while it is remembered.
+    #[must_use]
+    pub fn idempotency_key(&self, actor: &str, key: &str) -> Option<(Hash, Revision)> {
+        self.idempotency.look_up(actor, key)
     }
 
     /// How many idempotency keys are remembered.

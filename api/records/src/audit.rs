@@ -3,12 +3,12 @@
 use proto::v1;
 use statemachine::{
     Change, Event, Hash, Outcome, Record, Recorded, Unit,
-    record::{Approval, ApprovalState, RebalancePolicy, definition},
+    record::{Approval, ApprovalState, Config, RebalancePolicy, definition},
 };
 
 use crate::{
     approval, cluster, config, namespace, namespace::rebalance_policy, operation, peer, plan_head, rebalancer, shard,
-    time,
+    time, topology,
 };
 
 /// The highest feature level of the first release.
@@ -48,7 +48,8 @@ pub fn of_unit_to_verify(unit: &Unit) -> v1::AuditRecord {
     for record in records.flatten() {
         if let Some(Form::Config(config)) = &mut record.record {
             config.items.retain(|item| {
-                let is_later = definition(&item.name).is_some_and(|known| known.level > FIRST_RELEASE);
+                let is_later = item.name == Config::WITNESS
+                    || definition(&item.name).is_some_and(|known| known.level > FIRST_RELEASE);
                 !is_later || item.source() == v1::setting::Source::Set
             });
         }
@@ -131,7 +132,7 @@ fn outcome(unit: &Unit) -> (v1::audit_record::Outcome, String, String) {
                     lines.chain(more).collect::<Vec<_>>().join("; ")
                 }
                 None if changes.is_empty() && events.is_empty() => "unchanged".to_owned(),
-                None => unit.approval().map_or_else(|| rebalance_events(events), decided),
+                None => unit.approval().map_or_else(|| describe_events(events), decided),
             };
             (v1::audit_record::Outcome::Applied, String::new(), detail)
         }
@@ -153,8 +154,8 @@ fn outcome(unit: &Unit) -> (v1::audit_record::Outcome, String, String) {
     }
 }
 
-/// Describes the rebalancer's events of a unit in one line; empty if it has none.
-fn rebalance_events(events: &[Event]) -> String {
+/// Describes a unit's events of rebalancing and replication in one line; empty if it has none.
+fn describe_events(events: &[Event]) -> String {
     /// One unit can hold a guardrail hit for each of many peers.
     const SHOWN_MAX: usize = 5;
     let mut lines = events.iter().filter_map(|event| match event {
@@ -168,7 +169,7 @@ fn rebalance_events(events: &[Event]) -> String {
             Some(format!("guardrail {}: {}", guardrail.rule.name(), guardrail.detail()))
         }
         Event::RebalancerChanged(state) => Some(format!("rebalancer state {}", state.word())),
-        _ => None,
+        other => topology::describe(other),
     });
     let mut shown: Vec<String> = lines.by_ref().take(SHOWN_MAX).collect();
     let more = lines.count();
@@ -218,6 +219,7 @@ pub fn record(record: &Record) -> Option<v1::audit_record::Record> {
         Record::Shard(found) => Form::Shard(shard(found)),
         Record::Plan(found) => Form::RebalancePlan(plan_head(found)),
         Record::Rebalancer(found) => Form::Rebalancer(rebalancer(found)),
+        Record::Topology(found) => Form::Topology(topology::topology(found)),
         Record::Mesh(_) | Record::Checkpoint(_) | Record::Certificate(_) | Record::Session(_) | Record::PlanBody(_) => {
             return None;
         }

@@ -36,6 +36,9 @@ pub fn cluster(cluster: &Cluster) -> v1::Cluster {
         annotations: spec.annotations.to_map(),
         ticket: cluster.ticket.clone(),
         readiness: readiness.into(),
+        // These are part of the topology. The server adds them.
+        api_endpoints: Vec::new(),
+        operation: String::new(),
         version: meta.version,
         etag: meta.etag().to_string(),
         created_revision: meta.created.revision.0,

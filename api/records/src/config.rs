@@ -35,6 +35,24 @@ pub fn setting_text(definition: &Definition, value: u64) -> String {
 /// The `unit` of a setting that is stored and that this program does not know.
 pub const UNKNOWN_UNIT: &str = "unknown";
 
+/// The `unit` of a setting whose value is the `host:port` in its `text`.
+pub const ADDRESS_UNIT: &str = "address";
+
+fn witness(config: &Config) -> v1::Setting {
+    let source = match config.witness {
+        Some(_) => v1::setting::Source::Set,
+        None => v1::setting::Source::Default,
+    };
+    v1::Setting {
+        name: Config::WITNESS.to_owned(),
+        source: source.into(),
+        unit: ADDRESS_UNIT.to_owned(),
+        doc: "The witness that votes on the mesh lease and on takeovers, as host:port.".to_owned(),
+        text: config.witness.as_deref().unwrap_or("none").to_owned(),
+        ..v1::Setting::default()
+    }
+}
+
 /// A setting that another release stored.
 fn unknown(name: &str, value: u64) -> v1::Setting {
     let is_rule = name.starts_with("approvals.");
@@ -92,7 +110,7 @@ pub fn config(config: &Config) -> v1::Config {
     let weights = settings.extra_weights.iter();
     let weights = weights.map(|(name, weight)| setting(name, &EXTRA_WEIGHT, Some(*weight)));
     let unknown = settings.unknown.iter().map(|(name, value)| unknown(name, *value));
-    let mut items: Vec<v1::Setting> = known.chain(weights).chain(unknown).collect();
+    let mut items: Vec<v1::Setting> = known.chain([witness(config)]).chain(weights).chain(unknown).collect();
     for (former, since) in FORMER_NAMES {
         let renamed = items.iter().find(|item| item.name == *since).cloned();
         items.extend(renamed.map(|item| v1::Setting {
@@ -132,9 +150,10 @@ mod tests {
                 .map(|(name, value)| ((*name).to_owned(), *value))
                 .collect(),
             rollback_of: None,
+            witness: None,
             meta: Meta::default(),
         });
-        assert_eq!(config.items.len(), DEFINITIONS.len() + 2);
+        assert_eq!(config.items.len(), DEFINITIONS.len() + 3);
         for (name, value) in stored {
             let shown = config.items.iter().find(|item| item.name == name).unwrap();
             assert_eq!(

@@ -12,6 +12,8 @@ mod operation;
 mod peer;
 mod rebalance;
 mod shard;
+pub mod tail;
+mod topology;
 
 use std::collections::BTreeMap;
 
@@ -21,7 +23,7 @@ use statemachine::{MeshState, record::Checkpoint};
 pub use approval::{approval, approvers, has_status};
 pub use audit::{audit, change, of_unit, of_unit_to_verify, of_unit_without_changes, record};
 pub use cluster::{cluster, cluster_phase};
-pub use config::{UNKNOWN_UNIT, choice, config, setting_text};
+pub use config::{ADDRESS_UNIT, UNKNOWN_UNIT, choice, config, setting_text};
 pub use namespace::{hand_off, namespace, namespace_phase};
 pub use operation::{is_in_state, operation};
 pub use peer::{peer, peer_status};

@@ -12,6 +12,7 @@ pub fn operation(operation: &Operation) -> v1::Operation {
         OperationKind::DrainPeer(_) => v1::operation::Kind::DrainPeer,
         OperationKind::DrainPeers(_) => v1::operation::Kind::DrainPeers,
         OperationKind::ShapeNamespace(_) => v1::operation::Kind::ShapeNamespace,
+        OperationKind::Failover { .. } => v1::operation::Kind::Failover,
     };
     let selection = statemachine::plan::drain_peers::selection(operation);
     let terms = &operation.terms;

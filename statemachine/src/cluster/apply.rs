@@ -53,6 +53,14 @@ impl ClusterState {
                 reason: _,
             } => self.clear(*node, *kind, rows),
             Command::RecordKey { stamp: _, node, key } => self.record_key(*node, *key, rows),
+            Command::Fence { stamp: _, term, cause } => self.raise_fence(*term, cause, rows),
+            Command::Unfence { stamp: _, term } => self.lift_fence(*term, rows),
+            Command::Vote {
+                stamp: _,
+                epoch,
+                candidate,
+            } => self.cast_vote(*epoch, candidate, rows),
+            Command::Note { stamp, note } => self.note(stamp.wall_ms, note, rows),
         };
         if outcome == Outcome::Applied {
             self.record(command, rows);
@@ -203,7 +211,7 @@ fn alarm_key(node: NodeId, kind: AlarmKind) -> Vec<u8> {
     key
 }
 
-fn gone(key: Vec<u8>) -> RowChange {
+pub(super) fn gone(key: Vec<u8>) -> RowChange {
     RowChange {
         table: Table::Cluster,
         key,

@@ -46,6 +46,10 @@ pub enum Format {
     AuditExport,
     /// The file in which the SDK keeps a map of shards.
     ShardMap,
+    /// A message between clusters, or between a cluster and the witness.
+    Link,
+    /// The file that holds the state of the witness.
+    Witness,
 }
 
 /// Turns a payload of one version into a payload of the version beside it.
@@ -117,6 +121,8 @@ impl Format {
             Self::Snapshot => row(8, "the piece of a snapshot", &[FIRST]),
             Self::Token => row(9, "the token", &[FIRST]),
             Self::Backup => row(10, "the backup", &[FIRST]),
+            Self::Link => row(11, "the message between clusters", &[FIRST]),
+            Self::Witness => row(12, "the state of the witness", &[FIRST]),
             Self::LogRow => row(0, "the row of the log", &[FIRST]),
             Self::Store => row(0, "the store", &[FIRST]),
             Self::Directory => row(0, "the data directory", &[FIRST]),

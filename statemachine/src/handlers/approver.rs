@@ -2,6 +2,7 @@
 
 use crate::{
     ApprovalId, Rejection, View, check,
+    protection::{are_comparable, is_certificate},
     record::{Approvers, Scope},
 };
 
@@ -19,9 +20,8 @@ pub(super) fn check_another_person<'a>(
     view.check(check::APPROVER_IS_ANOTHER, actor, requester, actor != requester, || {
         Rejection::ApprovalOwn { approval: id.clone() }
     })?;
-    let is_certificate = |name: &str| name.starts_with("spiffe://");
     let mut others = std::iter::once(requester).chain(earlier);
-    let unclear = others.find(|other| is_certificate(other) != is_certificate(actor));
+    let unclear = others.find(|other| !are_comparable(other, actor));
     let unclear = unclear.filter(|_| view.mesh.feature_level() >= 3);
     let other = unclear.unwrap_or("another person");
     view.check(

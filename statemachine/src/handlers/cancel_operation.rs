@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    operation, shape_namespace,
+    operation, regions, shape_namespace,
     undrain_peer::{undrain, unwind_all},
 };
 use crate::{
@@ -61,6 +61,7 @@ impl Handler for CancelOperation {
                 Ok(unwind_all(view, operation, selection, OperationState::Cancelled, &why))
             }
             OperationKind::ShapeNamespace(namespace) => shape_namespace::unwind(view, operation, namespace),
+            OperationKind::Failover { .. } => return regions::cancel_failover(view, &self.id),
         };
         view.check_form(
             check::OPERATION_REVERSIBLE,

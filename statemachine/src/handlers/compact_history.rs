@@ -65,6 +65,12 @@ impl Handler for CompactHistory {
             let to = self.to;
             Rejection::HistoryInUse { to, age_ms, needed_ms }
         })?;
+        if let Some((held, cluster)) = view.mesh.oldest_hold(view.stamp.mesh_time_ms) {
+            let (cluster, to) = (cluster.clone(), self.to);
+            view.check(check::HISTORY_NOT_HELD, to, held, to <= held.max(before.floor), || {
+                Rejection::HistoryHeld { cluster, to, held }
+            })?;
+        }
         let Some(anchor) = view.mesh.checkpoints_below(self.to).next_back() else {
             return Ok(Effects::unchanged());
         };

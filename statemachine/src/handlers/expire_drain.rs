@@ -52,7 +52,7 @@ impl Handler for ExpireDrain {
                 Ok(unwind(view, peer(view, id)?, OperationState::Failed, &why))
             }
             // It has no deadline.
-            OperationKind::ShapeNamespace(_) => Ok(Effects::unchanged()),
+            OperationKind::ShapeNamespace(_) | OperationKind::Failover { .. } => Ok(Effects::unchanged()),
             OperationKind::DrainPeers(selection) => {
                 let why = "the deadline passed";
                 Ok(unwind_all(view, operation, selection, OperationState::Failed, why))

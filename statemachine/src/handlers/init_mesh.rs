@@ -71,6 +71,7 @@ impl Handler for InitMesh {
         let config = Config {
             overrides: self.settings.clone(),
             rollback_of: None,
+            witness: None,
             meta: Meta::default(),
         };
         let cluster = Cluster {

@@ -28,11 +28,13 @@ mod promote_cluster;
 mod record_backup;
 mod record_change;
 mod record_refusals;
+mod regions;
 mod register_peer;
 mod reshape_namespace;
 mod restore_mesh;
 mod sessions;
 mod set_config;
+mod set_witness;
 mod shape_namespace;
 mod uncordon_peer;
 mod undrain_peer;
@@ -68,11 +70,17 @@ pub use self::{
     record_backup::RecordBackup,
     record_change::{NodeAction, RecordChange},
     record_refusals::{REFUSALS_MAX, RecordRefusals},
+    regions::{
+        AbortFailover, BeginFailover, ChangeVoters, EnrollCluster, FAILOVER_DEADLINE_MS, FREEZE_MS, FailoverCause,
+        FinishFailover, Freeze, HandOver, ImportTail, ImportVerdict, PLANNED_TIMELINES_MAX, Reclaim, RecordProgress,
+        Seize, SettleVoters,
+    },
     register_peer::RegisterPeer,
     reshape_namespace::{AdvanceReshape, ReshapeNamespace},
     restore_mesh::{RecoverMesh, RestoreMesh},
     sessions::{BeginSession, EndSessions, SESSION_MAX_MS, SESSIONS_MAX, SESSIONS_PER_SUBJECT_MAX},
     set_config::{RollbackConfig, SetConfig},
+    set_witness::SetConfigWithWitness,
     shape_namespace::{BATCH_MAX as SHAPE_BATCH_MAX, Placement, ShapeNamespace, is_quiet},
     uncordon_peer::UncordonPeer,
     undrain_peer::UndrainPeer,

@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ClusterId, Effects, Epoch, Event, Handler, MeshId, Record, Rejection, Timeline, TimelineId, View,
-    record::{Cluster, ClusterPhase, Kind, Mesh, Meta},
+    ClusterId, Effects, Epoch, Event, Handler, MeshId, Record, Rejection, Timeline, TimelineId, View, next_epoch,
+    record::{Cluster, ClusterPhase, Config, Kind, Mesh, Meta, Topology},
 };
 
 /// Begins a new timeline on what a backup held, with a new cluster active. The first command after the restored state,
@@ -40,6 +40,10 @@ impl Handler for RestoreMesh {
         Some((Kind::Mesh, self.mesh.to_string()))
     }
 
+    fn new_timeline(&self) -> Option<TimelineId> {
+        Some(self.timeline)
+    }
+
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
         if let Some(known) = view.mesh.cluster(&self.cluster) {
             return Err(Rejection::AlreadyExists {
@@ -50,6 +54,16 @@ impl Handler for RestoreMesh {
         }
         let (mesh, timeline) = forked(view, &self.mesh, &self.cluster, self.timeline)?;
         let mut effects = Effects::default().put(Record::Mesh(mesh.into()));
+        if let Some(config) = view.mesh.config().filter(|config| config.witness.is_some()) {
+            // A restored copy that called the original's witness would fence the original.
+            let config = Config {
+                witness: None,
+                rollback_of: None,
+                ..config.clone()
+            };
+            effects = effects.put(Record::Config(config.into()));
+        }
+        effects = effects.delete(Kind::Topology, Topology::ID);
         let mut spec = None;
         for before in view.mesh.clusters_after(None) {
             match before.state {
@@ -92,6 +106,10 @@ impl Handler for RecoverMesh {
         Some((Kind::Mesh, self.mesh.to_string()))
     }
 
+    fn new_timeline(&self) -> Option<TimelineId> {
+        Some(self.timeline)
+    }
+
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
         let (mesh, timeline) = forked(view, &self.mesh, &self.cluster, self.timeline)?;
         Ok(Effects::default()
@@ -114,6 +132,21 @@ fn forked(
             id: id.to_string(),
         });
     }
+    let epoch = match view.mesh.topology() {
+        Some(_) => next_epoch(before.epoch(), view.mesh.slot_of(cluster)),
+        None => Epoch(before.epoch().0.saturating_add(1)),
+    };
+    fork(view, cluster, timeline, epoch)
+}
+
+/// Returns the mesh's record with a new timeline of the given epoch, and that timeline.
+pub(super) fn fork(
+    view: &View<'_>,
+    cluster: &ClusterId,
+    timeline: TimelineId,
+    epoch: Epoch,
+) -> Result<(Mesh, Timeline), Rejection> {
+    let before = view.mesh.mesh().ok_or(Rejection::MeshNotInitialized)?;
     if before.timelines.iter().any(|known| known.id == timeline) {
         return Err(Rejection::invalid(
             "timeline",
@@ -123,7 +156,7 @@ fn forked(
     let forked_from = view.mesh.position();
     let timeline = Timeline {
         id: timeline,
-        epoch: Epoch(before.epoch().0.saturating_add(1)),
+        epoch,
         parent: Some(forked_from.timeline),
         fork: forked_from.revision,
         cluster: cluster.clone(),

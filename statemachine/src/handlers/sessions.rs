@@ -62,7 +62,10 @@ impl Handler for BeginSession {
             Ok(())
         };
         view.check_form(check::FORM, form)?;
-        let over = |session: &&Session| session.expires_ms.saturating_add(GRACE_MS) <= now_ms;
+        let over = |session: &&Session| {
+            session.expires_ms.saturating_add(GRACE_MS) <= now_ms
+                || view.mesh.was_seized_after(session.meta.created.revision)
+        };
         let subject = &view.origin.actor;
         let mut own: Vec<&Session> = view
             .mesh

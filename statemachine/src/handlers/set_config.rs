@@ -42,13 +42,13 @@ impl Handler for SetConfig {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        put(view, self.merged(view.mesh), None)
+        put(view, self.merged(view.mesh), view.mesh.witness(), None)
     }
 }
 
 impl SetConfig {
     /// What would be set afterwards.
-    fn merged(&self, mesh: &MeshState) -> Result<Overrides, Rejection> {
+    pub(super) fn merged(&self, mesh: &MeshState) -> Result<Overrides, Rejection> {
         let mut overrides = before(mesh).clone();
         for name in &self.reset {
             // Settings of another release can be reset, even if this one does not know them.
@@ -69,6 +69,8 @@ impl SetConfig {
 }
 
 /// Goes back to the settings of an earlier version, which whoever proposes it read from the history.
+///
+/// The witness stays, because an earlier address may belong to a replaced witness with outdated votes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RollbackConfig {
     /// The revision at which that version came about.
@@ -95,7 +97,7 @@ impl Handler for RollbackConfig {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        put(view, Ok(self.overrides.clone()), Some(self.to))
+        put(view, Ok(self.overrides.clone()), view.mesh.witness(), Some(self.to))
     }
 }
 
@@ -134,9 +136,10 @@ fn known(name: &str, mesh: &MeshState) -> Result<&'static Definition, Rejection>
 }
 
 /// Checks every setting, drops what is as by default, and puts the record in place where something differs.
-fn put(
+pub(super) fn put(
     view: &View<'_>,
     overrides: Result<Overrides, Rejection>,
+    witness: Option<&str>,
     rollback_of: Option<Revision>,
 ) -> Result<Effects, Rejection> {
     let mesh = view.mesh;
@@ -156,7 +159,7 @@ fn put(
     )?;
     let mut overrides = checked?;
     overrides.retain(|name, value| definition_of(name).is_none_or(|definition| definition.default != *value));
-    if overrides == *before {
+    if overrides == *before && witness == mesh.witness() {
         return Ok(Effects::unchanged());
     }
     let differs = |name: &str| before.get(name) != overrides.get(name);
@@ -168,7 +171,9 @@ fn put(
         .chain(added)
         .filter(|name| stored_definition(name).is_none());
     names.extend(unknown.filter(|name| differs(name)).cloned());
+    names.extend((witness != mesh.witness()).then(|| Config::WITNESS.to_owned()));
     let after = Config {
+        witness: witness.map(str::to_owned),
         overrides,
         rollback_of,
         meta: Meta::default(),

@@ -97,7 +97,7 @@ pub fn active_left(mesh: &MeshState, going: &BTreeSet<&PeerId>, needed: u64) -> 
 #[must_use]
 pub fn selection(operation: &Operation) -> Option<&Selection> {
     match &operation.kind {
-        OperationKind::DrainPeer(_) | OperationKind::ShapeNamespace(_) => None,
+        OperationKind::DrainPeer(_) | OperationKind::ShapeNamespace(_) | OperationKind::Failover { .. } => None,
         OperationKind::DrainPeers(selection) => Some(selection),
     }
 }

@@ -62,6 +62,9 @@ pub(crate) fn staleness(mesh: &MeshState, plan: &Plan, unfit: &BTreeSet<PeerId>,
     if let Some(PlanEnd::Stale(why)) = &plan.end {
         return Some(why.clone());
     }
+    if mesh.was_seized_after(plan.meta.created.revision) {
+        return Some(Staleness::HistoryCut);
+    }
     if now.mesh_time_ms >= plan.expires.mesh_time_ms {
         return Some(Staleness::Expired {
             age_ms: now.mesh_time_ms.saturating_sub(plan.created_ms),

@@ -140,6 +140,7 @@ impl Staleness {
             Self::MovesInvalid { invalid, total } => format!("{invalid} of its {total} moves can no longer run"),
             Self::Superseded(other) => format!("plan {other} started first and changes the load of the same peers"),
             Self::Withdrawn => "the rebalancer withdrew it because it is no longer needed".to_owned(),
+            Self::HistoryCut => "it was made before an emergency promotion".to_owned(),
         }
     }
 
@@ -151,7 +152,7 @@ impl Staleness {
                 format!("{invalid} of {total} moves invalid"),
                 format!("{INVALID_PERCENT_MAX}%"),
             ),
-            Self::Superseded(_) | Self::Withdrawn => ("stale".to_owned(), "pending".to_owned()),
+            Self::Superseded(_) | Self::Withdrawn | Self::HistoryCut => ("stale".to_owned(), "pending".to_owned()),
         }
     }
 }

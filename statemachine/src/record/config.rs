@@ -277,6 +277,12 @@ settings! {
             "The weight with which a high `latency_p99_us` lowers a peer's share.";
         rebalance_weight_errors: "rebalance.weight.errors", Count, 100 in 0..=1_000,
             "The weight with which a high `errors_permille` lowers a peer's share.";
+        replication_hold_ms: "replication.hold", Milliseconds, 86_400_000 in 0..=2_592_000_000,
+            "The time for which history is held for a passive cluster that is away.";
+        replication_bandwidth: "replication.bandwidth", Count, 33_554_432 in 65_536..=10_737_418_240,
+            "The most bytes per second that replication sends.";
+        failover_lag_max_ms: "failover.lag_max", Milliseconds, 5_000 in 100..=600_000,
+            "The largest lag of the successor at which a planned failover begins.";
     }
 }
 
@@ -383,6 +389,9 @@ pub struct Config {
     pub overrides: Overrides,
     /// The revision that this version goes back to, where it is a rollback.
     pub rollback_of: Option<Revision>,
+    /// The witness, as `host:port`. Since feature level 3, in an encoding of its own: see [`super::Record`].
+    #[serde(skip)]
+    pub witness: Option<String>,
     /// Changes of the record.
     pub meta: Meta,
 }
@@ -390,6 +399,8 @@ pub struct Config {
 impl Config {
     /// The id of the one record.
     pub const ID: &str = "mesh";
+    /// The name of the setting [`Config::witness`].
+    pub const WITNESS: &str = "replication.witness";
 
     /// The settings in force.
     #[must_use]

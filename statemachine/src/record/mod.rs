@@ -17,12 +17,14 @@ mod rebalance_policy;
 mod rebalancer;
 mod session;
 mod shard;
+mod topology;
 mod weights;
 
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::peer::check_endpoint;
 pub use self::{
     approval::{Approval, ApprovalState, Approvers, Decision, Read, Scope},
     attributes::Attributes,
@@ -49,6 +51,7 @@ pub use self::{
     rebalancer::{Findings, Newcomer, Outlier, Rebalancer, RebalancerState},
     session::{Held, Session},
     shard::{Cause, FencingToken, Move, MoveStep, Shard, ShardId, ShardStatus},
+    topology::{Enrolled, Failover, FailoverStep, Hold, TailImport, Topology, Voter, VoterConfig, VoterVersion},
     weights::{EXTRA_WEIGHT, EXTRA_WEIGHTS_MAX, weighted_scorer},
 };
 use crate::{
@@ -111,6 +114,8 @@ pub enum Kind {
     PlanBody = 13,
     /// The state of the rebalancer's controller.
     Rebalancer = 14,
+    /// The replication state: at most one record.
+    Topology = 15,
 }
 
 impl Kind {
@@ -132,6 +137,7 @@ impl Kind {
             Self::Plan => "rebalance-plan",
             Self::PlanBody => "rebalance-plan-body",
             Self::Rebalancer => "rebalancer",
+            Self::Topology => "topology",
         }
     }
 }
@@ -170,6 +176,8 @@ pub enum Record {
     PlanBody(Arc<PlanBodyRecord>),
     /// The state of the rebalancer's controller.
     Rebalancer(Arc<Rebalancer>),
+    /// The replication state.
+    Topology(Arc<Topology>),
 }
 
 /// How records are encoded. The order is part of the encoding: add at the end, remove nothing.
@@ -210,6 +218,10 @@ enum Stored {
     NamespaceWithRebalance(Arc<Namespace>, RebalancePolicy),
     /// Level 3: a shard with [`Shard::balanced_ms`].
     ShardBalanced(Arc<Shard>, u64),
+    /// Level 3.
+    Topology(Arc<Topology>),
+    /// Level 3: settings with [`Config::witness`].
+    ConfigWithWitness(Arc<Config>, String),
 }
 
 impl From<Record> for Stored {
@@ -232,7 +244,10 @@ impl From<Record> for Stored {
             Record::Operation(record) => Self::Operation(record),
             Record::Checkpoint(record) => Self::Checkpoint(record),
             Record::Cluster(record) => Self::Cluster(record),
-            Record::Config(record) => Self::Config(record),
+            Record::Config(record) => match record.witness.clone() {
+                Some(witness) => Self::ConfigWithWitness(record, witness),
+                None => Self::Config(record),
+            },
             Record::Certificate(record) => Self::Certificate(record),
             Record::Approval(record) => Self::Approval(record),
             Record::Session(record) => Self::Session(record),
@@ -248,6 +263,7 @@ impl From<Record> for Stored {
             Record::Plan(record) => Self::Plan(record),
             Record::PlanBody(record) => Self::PlanBody(record),
             Record::Rebalancer(record) => Self::Rebalancer(record),
+            Record::Topology(record) => Self::Topology(record),
         }
     }
 }
@@ -282,6 +298,11 @@ impl TryFrom<Stored> for Record {
             Stored::Plan(record) => Self::Plan(record),
             Stored::PlanBody(record) => Self::PlanBody(record),
             Stored::Rebalancer(record) => Self::Rebalancer(record),
+            Stored::Topology(record) => Self::Topology(record),
+            Stored::ConfigWithWitness(mut record, witness) => {
+                Arc::make_mut(&mut record).witness = Some(witness);
+                Self::Config(record)
+            }
             Stored::NamespaceWithRebalance(_, policy) if policy == RebalancePolicy::default() => {
                 return Err("a namespace with its own rebalance policy has the default one");
             }
@@ -323,6 +344,7 @@ impl Record {
             Self::Plan(_) => Kind::Plan,
             Self::PlanBody(_) => Kind::PlanBody,
             Self::Rebalancer(_) => Kind::Rebalancer,
+            Self::Topology(_) => Kind::Topology,
         }
     }
 
@@ -344,6 +366,7 @@ impl Record {
             Self::Plan(plan) => plan.id.to_string(),
             Self::PlanBody(body) => body.id.to_string(),
             Self::Rebalancer(_) => Rebalancer::ID.to_owned(),
+            Self::Topology(_) => Topology::ID.to_owned(),
         }
     }
 
@@ -365,6 +388,7 @@ impl Record {
             Self::Plan(record) => &record.meta,
             Self::PlanBody(record) => &record.meta,
             Self::Rebalancer(record) => &record.meta,
+            Self::Topology(record) => &record.meta,
         }
     }
 
@@ -384,6 +408,7 @@ impl Record {
             Self::Plan(record) => Arc::make_mut(record).meta = meta,
             Self::PlanBody(record) => Arc::make_mut(record).meta = meta,
             Self::Rebalancer(record) => Arc::make_mut(record).meta = meta,
+            Self::Topology(record) => Arc::make_mut(record).meta = meta,
         }
     }
 

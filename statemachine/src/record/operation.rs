@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::Meta;
-use crate::{NamespaceId, OperationId, PeerId};
+use crate::{ClusterId, NamespaceId, OperationId, PeerId};
 
 /// What an operation does, and to what.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -14,6 +14,13 @@ pub enum OperationKind {
     DrainPeers(Box<Selection>),
     /// Makes the shards of a namespace, or takes them away. From feature level 2 on.
     ShapeNamespace(NamespaceId),
+    /// A planned failover. From feature level 3 on.
+    Failover {
+        /// The cluster that was active when it began.
+        from: ClusterId,
+        /// The successor.
+        to: ClusterId,
+    },
 }
 
 /// The peers that an operation drains.
@@ -110,6 +117,7 @@ impl OperationKind {
             Self::DrainPeer(peer) => format!("peer/{peer}"),
             Self::DrainPeers(selection) => format!("peers/{}", selection.selector),
             Self::ShapeNamespace(namespace) => format!("namespace/{namespace}"),
+            Self::Failover { from: _, to } => format!("cluster/{to}"),
         }
     }
 }

@@ -159,7 +159,7 @@ pub(super) fn check_word(field: &'static str, text: &str) -> Result<(), Rejectio
 }
 
 /// `host:port` where host is a name, an IPv4 address or a bracketed IPv6 address, and port is 1 to 65535.
-pub(super) fn check_endpoint(field: &'static str, endpoint: &str) -> Result<(), Rejection> {
+pub(crate) fn check_endpoint(field: &'static str, endpoint: &str) -> Result<(), Rejection> {
     let wrong = |why: &str| {
         let shown: String = endpoint.chars().take(80).flat_map(char::escape_default).collect();
         Err(Rejection::invalid(field, format!("`{shown}` {why}; write host:port")))

@@ -194,6 +194,8 @@ pub enum Staleness {
     Superseded(PlanId),
     /// The controller no longer needs it.
     Withdrawn,
+    /// An emergency promotion cut the history, which may have held its rejection.
+    HistoryCut,
 }
 
 /// The reason why a plan ended.

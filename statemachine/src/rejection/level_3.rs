@@ -1,4 +1,4 @@
-//! Rejections added with feature level 3. Append new entries at the end.
+//! Rejections about approvers and rebalance plans, added with feature level 3.
 
 macro_rules! level_3 {
     ($($earlier:tt)*) => { rejections! { $($earlier)*

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use super::{MeshState, Row};
 use crate::{
-    Hash, Record, Revision, Unit,
-    record::{Config, Kind, Meta, OperationState, Rebalancer, ShardId},
+    Effects, Hash, Record, Revision, Unit,
+    record::{Config, Kind, Meta, OperationState, Rebalancer, ShardId, Topology},
 };
 
 impl MeshState {
@@ -59,6 +59,10 @@ impl MeshState {
             }
             Kind::Plan => self.plans.heads.get(id).map(|row| Record::Plan(row.record.clone())),
             Kind::PlanBody => Some(Record::PlanBody(self.plans.bodies.get(id)?.record.clone())),
+            Kind::Topology => {
+                let row = self.topology.as_ref().filter(|_| id == Topology::ID)?;
+                Some(Record::Topology(row.record.clone()))
+            }
             Kind::Rebalancer => {
                 let row = self.plans.rebalancer.as_ref().filter(|_| id == Rebalancer::ID)?;
                 Some(Record::Rebalancer(row.record.clone()))
@@ -78,6 +82,16 @@ impl MeshState {
             }
         }
         self.position = unit.parent;
+    }
+
+    /// Applies effects to the records of a scratch copy, so that a handler can validate several commands in a row.
+    pub(crate) fn draft(&mut self, effects: &Effects) {
+        for record in &effects.puts {
+            self.insert(record.clone(), Hash::default());
+        }
+        for (kind, id) in &effects.deletes {
+            self.delete(*kind, id);
+        }
     }
 
     pub(super) fn delete(&mut self, kind: Kind, id: &str) -> Option<Hash> {
@@ -105,6 +119,7 @@ impl MeshState {
             Kind::Plan => self.plans.heads.remove(id).map(|row| row.hash),
             Kind::PlanBody => self.plans.bodies.remove(id).map(|row| row.hash),
             Kind::Rebalancer => self.plans.rebalancer.take().map(|row| row.hash),
+            Kind::Topology => self.topology.take().map(|row| row.hash),
         }
     }
 
@@ -158,6 +173,7 @@ impl MeshState {
             Record::Plan(record) => Some(self.plans.heads.insert(record.id.clone(), Row { record, hash })?.hash),
             Record::PlanBody(record) => Some(self.plans.bodies.insert(record.id.clone(), Row { record, hash })?.hash),
             Record::Rebalancer(record) => self.plans.rebalancer.replace(Row { record, hash }).map(|row| row.hash),
+            Record::Topology(record) => self.topology.replace(Row { record, hash }).map(|row| row.hash),
         }
     }
 }

@@ -114,6 +114,7 @@ impl MeshState {
         let records = self.mesh.iter().map(|row| row.shown(Record::Mesh));
         let records = records.chain(self.config.iter().map(|row| row.shown(Record::Config)));
         let records = records.chain(self.clusters.values().map(|row| row.shown(Record::Cluster)));
+        let records = records.chain(self.topology.iter().map(|row| row.shown(Record::Topology)));
         let records = records.chain(self.certificates.values().map(|row| row.shown(Record::Certificate)));
         let records = records.chain(self.peers.values().map(|row| row.shown(Record::Peer)));
         let records = records.chain(self.operations.values().map(|row| row.shown(Record::Operation)));

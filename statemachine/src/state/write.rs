@@ -105,10 +105,12 @@ impl MeshState {
         });
     }
 
-    /// Counts the unit as originated by the cluster that is active on its timeline.
+    /// Counts the unit as originated by the cluster that is active on its timeline. A hand-over counts for the predecessor.
     fn count(&mut self) {
-        let Some(timeline) = self.mesh().and_then(|mesh| mesh.timeline()) else {
-            return;
+        let timeline = match self.timelines() {
+            [.., parent, last] if last.epoch == parent.epoch && last.fork.next() == self.position.revision => parent,
+            [.., last] => last,
+            [] => return,
         };
         let (cluster, epoch) = (timeline.cluster.clone(), timeline.epoch);
         self.vector.insert(cluster, (epoch, self.position.revision.0));

@@ -1,0 +1,96 @@
+//! Applies units that another cluster decided, and batches.
+
+use std::sync::Arc;
+
+use super::{Answer, commit_command};
+use crate::{
+    Batch, BatchItem, Hash, Position, Record, ReplicationRefused, Role, State, TimelineId, Unit, audit, rows::RowChange,
+};
+
+/// Applies a batch's items in order, up to and including the first refused unit.
+pub(super) fn batch(state: &mut State, batch: &Batch, rows: &mut Vec<RowChange>) -> Vec<Answer> {
+    items(state, &batch.entries, batch.needed_level(), rows)
+}
+
+fn items(state: &mut State, entries: &[BatchItem], level: u32, rows: &mut Vec<RowChange>) -> Vec<Answer> {
+    let (before, rows_before) = (state.clone(), rows.len());
+    let mut answers = Vec::with_capacity(entries.len());
+    for (at, item) in entries.iter().enumerate() {
+        let (answer, expected) = match item {
+            BatchItem::Command(proposal) => (commit_command(state, proposal, rows), None),
+            BatchItem::Unit { unit, chain, digest } => (repeat(state, unit, *chain, level, rows), Some(*digest)),
+        };
+        match &answer {
+            // The digest is known only after the commit. Redoing the prefix here avoids a clone for every unit.
+            Answer::Recorded(recorded) if expected.is_some_and(|digest| digest != recorded.digest) => {
+                *state = before;
+                rows.truncate(rows_before);
+                answers = items(state, &entries[..at], level, rows);
+                let revision = recorded.unit.position.revision;
+                answers.push(Answer::ReplicationRefused(ReplicationRefused::DigestDiffers {
+                    revision,
+                }));
+                break;
+            }
+            Answer::ReplicationRefused(_) => {
+                answers.push(answer);
+                break;
+            }
+            _ => answers.push(answer),
+        }
+    }
+    answers
+}
+
+/// Applies one unit without running its handler. `level` is the highest feature level that the unit may set.
+pub(super) fn repeat(state: &mut State, bytes: &[u8], chain: Hash, level: u32, rows: &mut Vec<RowChange>) -> Answer {
+    match check_unit(state, bytes, chain, level) {
+        Ok(Some(unit)) => Answer::Recorded(Arc::new(state.mesh.commit(unit, bytes.to_vec(), rows))),
+        Ok(None) => Answer::AlreadyHere,
+        Err(refused) => Answer::ReplicationRefused(refused),
+    }
+}
+
+/// Returns the unit if it comes next, and `None` if the history already contains it.
+fn check_unit(state: &State, bytes: &[u8], chain: Hash, level: u32) -> Result<Option<Unit>, ReplicationRefused> {
+    let unit = Unit::decode(bytes).map_err(|error| ReplicationRefused::Damaged(error.to_string()))?;
+    let mesh = &state.mesh;
+    if mesh.contains(unit.position) && mesh.chain_at(unit.position.revision).is_none_or(|own| own == chain) {
+        return Ok(None);
+    }
+    if mesh.topology().is_some() && state.role() == Role::Active {
+        return Err(ReplicationRefused::Active);
+    }
+    follows(mesh.position, &unit)?;
+    let own = audit::extend(mesh.chain, bytes);
+    if own != chain {
+        let why = format!("the chain here comes to {own}, at the origin to {chain}");
+        return Err(ReplicationRefused::Damaged(why));
+    }
+    let mut records = unit.changes().iter().map(|change| &change.after);
+    if records.any(|after| matches!(after, Some(Record::Mesh(mesh)) if mesh.feature_level > level)) {
+        return Err(ReplicationRefused::Damaged(format!(
+            "it needs a feature level above {level}"
+        )));
+    }
+    Ok(Some(unit))
+}
+
+fn follows(here: Position, unit: &Unit) -> Result<(), ReplicationRefused> {
+    if unit.parent == here {
+        return Ok(());
+    }
+    let same_line = unit.parent.timeline == here.timeline || here.timeline == TimelineId::default();
+    if same_line && unit.parent.revision > here.revision {
+        let found = unit.position.revision;
+        return Err(ReplicationRefused::Gap {
+            expected: here.revision.next(),
+            found,
+        });
+    }
+    Err(ReplicationRefused::Diverged {
+        expected: here.timeline,
+        found: unit.parent.timeline,
+        at: here.revision,
+    })
+}

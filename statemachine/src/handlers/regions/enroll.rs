@@ -1,0 +1,136 @@
+//! `replication.enroll` and `replication.progress`
+
+use serde::{Deserialize, Serialize};
+
+use super::{LEVEL, active, put_topology, topology, topology_or_first, topology_target};
+use crate::{
+    ClusterId, Effects, Event, Handler, Rejection, Revision, View, check,
+    handlers::{cluster, room},
+    record::{Enrolled, Hold, Kind, Topology, Voter, check_endpoint},
+    rejection::check_range,
+    term::FIRST_RESTORED_SLOT,
+};
+
+/// Adds a described cluster to the topology, or updates its endpoints. The first enrolment creates the topology.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EnrollCluster {
+    /// The cluster, which may be the active one.
+    pub id: ClusterId,
+    /// Its API endpoints, as `host:port` or `https://host:port`. An empty list keeps the known ones.
+    pub api_endpoints: Vec<String>,
+    /// The active cluster's API endpoints, in the same form.
+    pub active_endpoints: Vec<String>,
+}
+
+impl EnrollCluster {
+    /// The most API endpoints of a cluster.
+    pub const ENDPOINTS_MAX: usize = 32;
+}
+
+impl Handler for EnrollCluster {
+    fn action(&self) -> &'static str {
+        "replication.enroll"
+    }
+
+    fn target(&self) -> Option<(Kind, String)> {
+        Some((Kind::Cluster, self.id.to_string()))
+    }
+
+    fn level(&self) -> u32 {
+        LEVEL
+    }
+
+    fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
+        cluster(view, &self.id)?;
+        let mut topology = topology_or_first(view)?;
+        let mut effects = Effects::default();
+        if !topology.clusters.contains_key(&self.id) {
+            let slot = assign_slot(view, &mut topology)?;
+            topology.clusters.insert(
+                self.id.clone(),
+                Enrolled {
+                    slot,
+                    ..Enrolled::default()
+                },
+            );
+            effects = effects.event(Event::ClusterEnrolled(self.id.clone()));
+        }
+        for (id, endpoints) in [(active(view)?, &self.active_endpoints), (&self.id, &self.api_endpoints)] {
+            check_range("apiEndpoints", endpoints.len() as u64, 0..=Self::ENDPOINTS_MAX as u64)?;
+            for endpoint in endpoints {
+                check_endpoint("apiEndpoints", endpoint.strip_prefix("https://").unwrap_or(endpoint))?;
+            }
+            if let Some(enrolled) = topology.clusters.get_mut(id).filter(|_| !endpoints.is_empty()) {
+                enrolled.api_endpoints.clone_from(endpoints);
+            }
+        }
+        Ok(effects.and(put_topology(view, topology)))
+    }
+}
+
+/// Returns a slot that was never used. If the topology is full, clusters in maintenance that do not vote leave it.
+fn assign_slot(view: &View<'_>, topology: &mut Topology) -> Result<u16, Rejection> {
+    let slots = topology.clusters.values().map(|enrolled| enrolled.slot);
+    let slot = slots
+        .filter(|slot| *slot < FIRST_RESTORED_SLOT)
+        .max()
+        .unwrap_or_default()
+        + 1;
+    if topology.clusters.len() >= Topology::CLUSTERS_MAX {
+        let votes = |id: &ClusterId| {
+            topology
+                .voters
+                .sets()
+                .any(|set| set.contains(&Voter::Cluster(id.clone())))
+        };
+        topology
+            .clusters
+            .retain(|id, _| !view.mesh.is_in_maintenance(id) || votes(id));
+    }
+    let (rule, count) = (check::CLUSTERS_BELOW_LIMIT, topology.clusters.len() as u64);
+    room(view, rule, "replicating clusters", count, Topology::CLUSTERS_MAX as u64)?;
+    room(view, rule, "epoch slots", slot.into(), FIRST_RESTORED_SLOT.into())?;
+    Ok(slot)
+}
+
+/// Records how far a passive cluster has replicated, so that its hold survives a change of leader.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordProgress {
+    /// The passive cluster.
+    pub id: ClusterId,
+    /// True if it holds a copy of the mesh.
+    pub seeded: bool,
+    /// The revision from which history is held for it, starting now. `None` ends the hold.
+    pub hold: Option<Revision>,
+}
+
+impl Handler for RecordProgress {
+    fn action(&self) -> &'static str {
+        "replication.progress"
+    }
+
+    fn target(&self) -> Option<(Kind, String)> {
+        Some(topology_target())
+    }
+
+    fn level(&self) -> u32 {
+        LEVEL
+    }
+
+    fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
+        if *active(view)? == self.id {
+            return Err(Rejection::outdated("the cluster's role", "active", "passive"));
+        }
+        check_range("hold", self.hold.unwrap_or_default().0, 0..=view.position.revision.0)?;
+        let mut topology = topology(view)?;
+        let Some(enrolled) = topology.clusters.get_mut(&self.id) else {
+            return Err(Rejection::ReplicationNotConfigured {
+                cluster: self.id.clone(),
+            });
+        };
+        let mesh_ms = view.stamp.mesh_time_ms;
+        enrolled.seeded = self.seeded;
+        enrolled.hold = self.hold.map(|revision| Hold { revision, mesh_ms });
+        Ok(put_topology(view, topology))
+    }
+}

@@ -1,0 +1,248 @@
+//! The steps of a planned failover. [`HandOver`] is its only commit point.
+
+use serde::{Deserialize, Serialize};
+
+use super::{LEVEL, begin_failover::check_successor, check_unchanged, put_topology, swap_roles, topology};
+use crate::{
+    Effects, Event, Handler, Hash, OperationId, Origin, Record, Rejection, Revision, TimelineId, View,
+    handlers::{cluster, operation, restore_mesh::fork},
+    record::{Failover, FailoverStep, Kind, Operation, OperationState, Phase, Topology},
+};
+
+/// The time within which the hand-over must follow the freeze, in ms of mesh time.
+pub const FREEZE_MS: u64 = 10_000;
+
+/// Stops all writes, so that the successor can catch up.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Freeze {
+    /// The failover.
+    pub operation: OperationId,
+}
+
+impl Handler for Freeze {
+    fn action(&self) -> &'static str {
+        "failover.freeze"
+    }
+
+    fn target(&self) -> Option<(Kind, String)> {
+        Some((Kind::Operation, self.operation.to_string()))
+    }
+
+    fn level(&self) -> u32 {
+        LEVEL
+    }
+
+    fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
+        let (mut topology, failover) = take_failover(view, &self.operation)?;
+        check_unchanged(STEP, failover.step.word(), FailoverStep::Preflight.word())?;
+        let running = operation(view, &self.operation)?;
+        check_in_time(
+            view,
+            "the failover",
+            running.terms.deadline.map_or(u64::MAX, |at| at.mesh_ms),
+        )?;
+        check_successor(view, &failover.to)?;
+        let revision = view.position.revision;
+        let until_ms = view.stamp.mesh_time_ms.saturating_add(FREEZE_MS);
+        let detail = format!("waits for {} to reach revision {revision}", failover.to);
+        let step = FailoverStep::Frozen { revision, until_ms };
+        topology.failover = Some(Failover { step, ..failover });
+        Ok(advance(running, detail).and(put_topology(view, topology)))
+    }
+}
+
+/// Makes the successor active on a new, clean timeline of the same epoch.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HandOver {
+    /// The failover.
+    pub operation: OperationId,
+    /// The revision that the successor has committed. It must be that of the freeze.
+    pub revision: Revision,
+    /// The successor's digest at that revision.
+    pub digest: Hash,
+    /// The new timeline's id, drawn at random.
+    pub timeline: TimelineId,
+}
+
+impl Handler for HandOver {
+    fn action(&self) -> &'static str {
+        "failover.hand_over"
+    }
+
+    fn target(&self) -> Option<(Kind, String)> {
+        Some((Kind::Operation, self.operation.to_string()))
+    }
+
+    fn level(&self) -> u32 {
+        LEVEL
+    }
+
+    fn new_timeline(&self) -> Option<TimelineId> {
+        Some(self.timeline)
+    }
+
+    fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
+        let (mut topology, failover) = take_failover(view, &self.operation)?;
+        let FailoverStep::Frozen { revision, until_ms } = failover.step else {
+            return Err(Rejection::outdated(STEP, failover.step.word(), "frozen"));
+        };
+        check_in_time(view, "the freeze", until_ms)?;
+        check_unchanged("the successor's revision", self.revision, revision)?;
+        check_unchanged("the successor's digest", self.digest, view.mesh.digest())?;
+        let (mesh, timeline) = fork(view, &failover.to, self.timeline, view.mesh.epoch())?;
+        let running = operation(view, &self.operation)?;
+        let mut successor = cluster(view, &failover.to)?.clone();
+        successor.ticket.clone_from(&running.ticket);
+        let roles = swap_roles(view, &mut topology, successor)?;
+        let detail = format!("waits for {} to take writes", failover.to);
+        topology.failover = Some(Failover {
+            step: FailoverStep::HandedOver,
+            ..failover
+        });
+        Ok(advance(running, detail)
+            .put(Record::Mesh(mesh.into()))
+            .and(roles)
+            .and(put_topology(view, topology))
+            .event(Event::MeshHandedOver(timeline)))
+    }
+}
+
+/// Fails a failover before its commit point, and lifts the freeze.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AbortFailover {
+    /// The failover.
+    pub operation: OperationId,
+    /// The reason, for the operation's detail.
+    pub why: String,
+}
+
+impl Handler for AbortFailover {
+    fn action(&self) -> &'static str {
+        "failover.abort"
+    }
+
+    fn target(&self) -> Option<(Kind, String)> {
+        Some((Kind::Operation, self.operation.to_string()))
+    }
+
+    fn level(&self) -> u32 {
+        LEVEL
+    }
+
+    fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
+        let why = &self.why[..self.why.floor_char_boundary(Origin::REASON_BYTES_MAX)];
+        roll_back(view, &self.operation, OperationState::Failed, why.to_owned())
+    }
+}
+
+/// Ends a failover. The successor proposes it, so success shows that writes work again.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FinishFailover {
+    /// The failover.
+    pub operation: OperationId,
+}
+
+impl Handler for FinishFailover {
+    fn action(&self) -> &'static str {
+        "failover.finish"
+    }
+
+    fn target(&self) -> Option<(Kind, String)> {
+        Some((Kind::Operation, self.operation.to_string()))
+    }
+
+    fn level(&self) -> u32 {
+        LEVEL
+    }
+
+    fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
+        let (topology, failover) = take_failover(view, &self.operation)?;
+        check_unchanged(STEP, failover.step.word(), FailoverStep::HandedOver.word())?;
+        let detail = format!("{} is active", failover.to);
+        Ok(end(view, &failover, OperationState::Succeeded, detail)?.and(put_topology(view, topology)))
+    }
+}
+
+const STEP: &str = "the failover's step";
+
+/// Cancels a failover that has not passed its commit point.
+pub(in crate::handlers) fn cancel_failover(view: &View<'_>, id: &OperationId) -> Result<Effects, Rejection> {
+    roll_back(
+        view,
+        id,
+        OperationState::Cancelled,
+        format!("cancelled by {}", view.origin.actor),
+    )
+}
+
+fn roll_back(view: &View<'_>, id: &OperationId, state: OperationState, why: String) -> Result<Effects, Rejection> {
+    let (topology, failover) = take_failover(view, id)?;
+    if failover.step == FailoverStep::HandedOver {
+        return Err(failover.in_progress());
+    }
+    Ok(end(view, &failover, state, why)?.and(put_topology(view, topology)))
+}
+
+/// Returns the topology without its failover, and that failover, which must belong to the operation.
+fn take_failover(view: &View<'_>, id: &OperationId) -> Result<(Topology, Failover), Rejection> {
+    let mut topology = topology(view)?;
+    match topology.failover.take() {
+        Some(failover) if failover.operation == *id => Ok((topology, failover)),
+        Some(other) => Err(Rejection::outdated("the running failover", other.operation, id)),
+        None => Err(Rejection::outdated("the running failover", "none", id)),
+    }
+}
+
+fn check_in_time(view: &View<'_>, what: &str, until_ms: u64) -> Result<(), Rejection> {
+    match view.stamp.mesh_time_ms.checked_sub(until_ms) {
+        Some(late_ms) => Err(Rejection::outdated(
+            what,
+            format!("{late_ms} ms past its deadline"),
+            "time left",
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Finishes the operation's active step and begins the next.
+fn advance(before: &Operation, detail: String) -> Effects {
+    let mut after = Operation {
+        detail,
+        done: before.done + 1,
+        ..before.clone()
+    };
+    let remaining = after.steps.iter_mut().filter(|step| step.phase != Phase::Done);
+    for (step, phase) in remaining.zip([Phase::Done, Phase::Active]) {
+        step.phase = phase;
+    }
+    let advanced = Event::OperationAdvanced {
+        operation: before.id.clone(),
+        step: before.done,
+    };
+    Effects::default().put(Record::Operation(after.into())).event(advanced)
+}
+
+/// Ends a failover's operation.
+pub(super) fn end(
+    view: &View<'_>,
+    failover: &Failover,
+    state: OperationState,
+    detail: String,
+) -> Result<Effects, Rejection> {
+    let mut after = Operation {
+        state,
+        detail,
+        finished_wall_ms: Some(view.stamp.wall_ms),
+        ..operation(view, &failover.operation)?.clone()
+    };
+    let succeeded = state == OperationState::Succeeded;
+    for step in after.steps.iter_mut().filter(|step| step.phase != Phase::Done) {
+        step.phase = if succeeded { Phase::Done } else { Phase::Skipped };
+        after.done += u32::from(succeeded);
+    }
+    let finished = Event::OperationFinished {
+        operation: after.id.clone(),
+        state,
+    };
+    Ok(Effects::default().put(Record::Operation(after.into())).event(finished))
+}

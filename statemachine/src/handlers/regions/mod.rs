@@ -1,0 +1,99 @@
+//! Commands of a mesh with several clusters. Each names the state that it was prepared for, so apply refuses the late
+//! proposal of a deposed leader.
+
+mod begin_failover;
+mod enroll;
+mod hand_over;
+mod import_tail;
+mod take_over;
+mod voters;
+
+use std::fmt::Display;
+
+pub(super) use self::hand_over::cancel_failover;
+pub use self::{
+    begin_failover::{BeginFailover, FAILOVER_DEADLINE_MS, FailoverCause},
+    enroll::{EnrollCluster, RecordProgress},
+    hand_over::{AbortFailover, FREEZE_MS, FinishFailover, Freeze, HandOver},
+    import_tail::{ImportTail, ImportVerdict},
+    take_over::{Reclaim, Seize},
+    voters::{ChangeVoters, SettleVoters},
+};
+use crate::{
+    ClusterId, Effects, Record, Rejection, View,
+    record::{Cluster, ClusterPhase, Enrolled, Hold, Kind, Topology},
+};
+
+/// The feature level of these commands.
+const LEVEL: u32 = 3;
+
+/// The most timelines of a mesh. A unit holds the list twice, and must stay below [`crate::UNIT_BYTES_MAX`].
+const TIMELINES_MAX: u64 = 3_000;
+/// The number of timelines from which planned failovers are refused. The rest is kept for emergencies.
+pub const PLANNED_TIMELINES_MAX: u64 = 2_000;
+
+fn topology_target() -> (Kind, String) {
+    (Kind::Topology, Topology::ID.to_owned())
+}
+
+fn active<'a>(view: &View<'a>) -> Result<&'a ClusterId, Rejection> {
+    view.mesh.active_cluster().ok_or(Rejection::MeshNotInitialized)
+}
+
+/// Returns a copy of the topology, to be changed.
+fn topology(view: &View<'_>) -> Result<Topology, Rejection> {
+    let cluster = active(view)?.clone();
+    view.mesh
+        .topology()
+        .cloned()
+        .ok_or(Rejection::ReplicationNotConfigured { cluster })
+}
+
+/// Returns a copy of the topology, or a new one that holds the active cluster.
+pub(super) fn topology_or_first(view: &View<'_>) -> Result<Topology, Rejection> {
+    let mut topology = view.mesh.topology().cloned().unwrap_or_default();
+    let first = Enrolled {
+        slot: 1,
+        seeded: true,
+        ..Enrolled::default()
+    };
+    topology.clusters.entry(active(view)?.clone()).or_insert(first);
+    Ok(topology)
+}
+
+/// Stores the topology if it has changed.
+pub(super) fn put_topology(view: &View<'_>, topology: Topology) -> Effects {
+    match view.mesh.topology() == Some(&topology) {
+        true => Effects::unchanged(),
+        false => Effects::default().put(Record::Topology(topology.into())),
+    }
+}
+
+/// Refuses a step that was prepared for another value.
+fn check_unchanged<T: PartialEq + Display + Copy>(what: &str, found: T, expected: T) -> Result<(), Rejection> {
+    match found == expected {
+        true => Ok(()),
+        false => Err(Rejection::outdated(what, found, expected)),
+    }
+}
+
+/// Makes `successor` active and the active cluster passive, in descriptors and topology.
+fn swap_roles(view: &View<'_>, topology: &mut Topology, successor: Cluster) -> Result<Effects, Rejection> {
+    let predecessor = super::cluster(view, active(view)?)?.clone();
+    if predecessor.id == successor.id {
+        return Ok(Effects::unchanged());
+    }
+    if let Some(enrolled) = topology.clusters.get_mut(&predecessor.id) {
+        enrolled.hold = Some(Hold {
+            revision: view.mesh.position().revision,
+            mesh_ms: view.stamp.mesh_time_ms,
+        });
+    }
+    if let Some(enrolled) = topology.clusters.get_mut(&successor.id) {
+        (enrolled.seeded, enrolled.hold) = (true, None);
+    }
+    let with_phase = |cluster, state| Record::Cluster(Cluster { state, ..cluster }.into());
+    Ok(Effects::default()
+        .put(with_phase(successor, ClusterPhase::Active))
+        .put(with_phase(predecessor, ClusterPhase::Passive)))
+}

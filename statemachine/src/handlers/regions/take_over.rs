@@ -1,0 +1,199 @@
+//! Commands that begin a new epoch: the emergency promotion, and the reclaim after an abandoned one.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    LEVEL, TIMELINES_MAX, active, check_unchanged, hand_over::end, put_topology, swap_roles, topology, topology_target,
+    voters::check_version,
+};
+use crate::{
+    ClusterId, Effects, Epoch, Event, Handler, MeshState, Record, Rejection, Term, TimelineId, View, check,
+    handlers::{cluster, restore_mesh::fork, room},
+    record::{Approvers, Cluster, ClusterPhase, Enrolled, Kind, OperationState, Voter, VoterConfig, VoterVersion},
+    term::FIRST_RESTORED_SLOT,
+};
+
+/// Makes this cluster active without the consent of the active one. History that it lacks is cut off.
+///
+/// It lifts the cluster's fence, fails a running failover, and voids all sessions and approvals.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Seize {
+    /// This cluster.
+    pub cluster: ClusterId,
+    /// The new epoch, from [`crate::next_epoch`] and [`MeshState::slot_of`].
+    pub epoch: Epoch,
+    /// The new timeline's id, drawn at random.
+    pub timeline: TimelineId,
+    /// The term of the candidate's history when it asked for votes.
+    pub from: Term,
+    /// The version of the voters that it asked.
+    pub voters: VoterVersion,
+    /// True if an operator, not a quorum, vouches that the old active cluster has stopped.
+    pub manual: bool,
+}
+
+impl Handler for Seize {
+    fn action(&self) -> &'static str {
+        "clusters.promote"
+    }
+
+    fn target(&self) -> Option<(Kind, String)> {
+        Some((Kind::Cluster, self.cluster.to_string()))
+    }
+
+    fn level(&self) -> u32 {
+        LEVEL
+    }
+
+    fn new_timeline(&self) -> Option<TimelineId> {
+        Some(self.timeline)
+    }
+
+    /// A passive cluster cannot stage a request. The proposer calls [`crate::State::check_endorsed`] instead.
+    fn approvers(&self, _mesh: &MeshState) -> Approvers {
+        Approvers::None
+    }
+
+    fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
+        let mut topology = topology(view)?;
+        check_new_epoch(view, &self.cluster, self.from, self.epoch)?;
+        check_version(&topology, self.voters)?;
+        let (mesh, timeline) = fork(view, &self.cluster, self.timeline, self.epoch)?;
+        let restored = Enrolled {
+            slot: self.epoch.slot(),
+            ..Enrolled::default()
+        };
+        topology.clusters.entry(self.cluster.clone()).or_insert(restored);
+        let mut effects = swap_roles(view, &mut topology, self.descriptor(view)?)?;
+        if self.manual || topology.voters.sets().any(has_no_spare_voter) {
+            topology.voters = VoterConfig::default();
+            let predecessor = active(view)?;
+            if let Some(enrolled) = topology.clusters.get_mut(predecessor) {
+                enrolled.seeded = *predecessor == self.cluster;
+            }
+        }
+        // This version supersedes any change of voters in the cut tail.
+        topology.voters.version = (
+            Term {
+                epoch: self.epoch,
+                turn: 0,
+            },
+            view.position.revision,
+        );
+        topology.seized = Some(view.position.revision);
+        if let Some(failover) = topology.failover.take() {
+            let why = format!("ended by the emergency promotion of {}", self.cluster);
+            effects = effects.and(end(view, &failover, OperationState::Failed, why)?);
+        }
+        Ok(effects
+            .put(Record::Mesh(mesh.into()))
+            .and(put_topology(view, topology))
+            .event(Event::MeshSeized(timeline)))
+    }
+}
+
+impl Seize {
+    /// Returns the candidate's descriptor. A restored cluster inherits that of the active one.
+    fn descriptor(&self, view: &View<'_>) -> Result<Cluster, Rejection> {
+        let mut descriptor = match view.mesh.cluster(&self.cluster) {
+            Some(own) => own.clone(),
+            None => {
+                let mut inherited = cluster(view, active(view)?)?.clone();
+                inherited.id = self.cluster.clone();
+                inherited.spec.replication_endpoints.clear();
+                inherited
+            }
+        };
+        // Without an active cluster maintenance cannot be ended, so the operator's override must pass.
+        if descriptor.state == ClusterPhase::Maintenance && !self.manual {
+            return Err(Rejection::ClusterTransition {
+                cluster: descriptor.id,
+                from: descriptor.state,
+                to: ClusterPhase::Active,
+            });
+        }
+        descriptor.ticket.clone_from(&view.origin.ticket);
+        Ok(descriptor)
+    }
+}
+
+/// Returns true if the set has no majority without the old active cluster.
+fn has_no_spare_voter(voters: &BTreeSet<Voter>) -> bool {
+    voters.len() <= 2
+}
+
+/// Moves the active cluster above the epoch of an abandoned promotion, on a clean timeline.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reclaim {
+    /// The new epoch.
+    pub epoch: Epoch,
+    /// The new timeline's id, drawn at random.
+    pub timeline: TimelineId,
+    /// The cluster's term when it asked for votes.
+    pub from: Term,
+}
+
+impl Handler for Reclaim {
+    fn action(&self) -> &'static str {
+        "failover.reclaim"
+    }
+
+    fn target(&self) -> Option<(Kind, String)> {
+        Some(topology_target())
+    }
+
+    fn level(&self) -> u32 {
+        LEVEL
+    }
+
+    fn new_timeline(&self) -> Option<TimelineId> {
+        Some(self.timeline)
+    }
+
+    fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
+        let (mut topology, cluster) = (topology(view)?, active(view)?);
+        check_new_epoch(view, cluster, self.from, self.epoch)?;
+        let (mesh, timeline) = fork(view, cluster, self.timeline, self.epoch)?;
+        topology.reclaimed.insert(self.timeline);
+        let mut effects = Effects::default().put(Record::Mesh(mesh.into()));
+        // A hand-over must directly follow its freeze.
+        if let Some(failover) = topology.failover.take_if(|_| view.mesh.is_frozen()) {
+            let why = "interrupted by an abandoned emergency promotion".to_owned();
+            effects = effects.and(end(view, &failover, OperationState::Failed, why)?);
+        }
+        Ok(effects
+            .and(put_topology(view, topology))
+            .event(Event::EpochReclaimed(timeline)))
+    }
+}
+
+/// Checks that the term is unchanged, and that the epoch is higher and belongs to the cluster.
+fn check_new_epoch(view: &View<'_>, cluster: &ClusterId, from: Term, epoch: Epoch) -> Result<(), Rejection> {
+    check_unchanged("the term", view.mesh.term(), from)?;
+    if epoch <= from.epoch {
+        return Err(Rejection::outdated(
+            "the epoch",
+            from.epoch,
+            format!("one below {epoch}"),
+        ));
+    }
+    let is_own = match view.mesh.enrolled(cluster) {
+        Some(enrolled) => enrolled.slot == epoch.slot(),
+        None => epoch.slot() >= FIRST_RESTORED_SLOT && view.mesh.is_slot_free(epoch.slot()),
+    };
+    if !is_own {
+        return Err(Rejection::invalid(
+            "epoch",
+            format!("cluster `{cluster}` cannot pick epoch {epoch}"),
+        ));
+    }
+    room(
+        view,
+        check::TIMELINES_BELOW_LIMIT,
+        "timelines",
+        view.mesh.timelines().len() as u64,
+        TIMELINES_MAX,
+    )
+}

@@ -1,0 +1,97 @@
+//! `replication.change_voters` and `replication.settle_voters`: the two steps of joint consensus.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::{LEVEL, check_unchanged, put_topology, topology, topology_target};
+use crate::{
+    Effects, Event, Handler, Rejection, View,
+    record::{Kind, Topology, Voter, VoterVersion},
+};
+
+/// Begins a change of voters. Until it is settled, leases and takeovers need a majority of both sets.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangeVoters {
+    /// The new voters. They must equal [`crate::MeshState::wanted_voters`].
+    pub next: BTreeSet<Voter>,
+    /// The version of the configuration to change.
+    pub version: VoterVersion,
+}
+
+impl Handler for ChangeVoters {
+    fn action(&self) -> &'static str {
+        "replication.change_voters"
+    }
+
+    fn target(&self) -> Option<(Kind, String)> {
+        Some(topology_target())
+    }
+
+    fn level(&self) -> u32 {
+        LEVEL
+    }
+
+    fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
+        let mut topology = topology(view)?;
+        check_version(&topology, self.version)?;
+        if self.next != view.mesh.wanted_voters() {
+            return Err(Rejection::outdated(
+                "the wanted set of voters",
+                "different",
+                "the proposed set",
+            ));
+        }
+        if topology.voters.sets().last() == Some(&self.next) {
+            return Ok(Effects::unchanged());
+        }
+        // Fencing stays manual until the first set is settled, so that set can still be replaced.
+        if topology.voters.next.is_some() && !topology.voters.current.is_empty() {
+            return Err(Rejection::outdated("the last change of voters", "running", "settled"));
+        }
+        topology.voters.next = Some(self.next.clone());
+        Ok(put_voters(view, topology))
+    }
+}
+
+/// Ends a change of voters, once majorities of both sets know it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SettleVoters {
+    /// The version of the joint configuration.
+    pub version: VoterVersion,
+}
+
+impl Handler for SettleVoters {
+    fn action(&self) -> &'static str {
+        "replication.settle_voters"
+    }
+
+    fn target(&self) -> Option<(Kind, String)> {
+        Some(topology_target())
+    }
+
+    fn level(&self) -> u32 {
+        LEVEL
+    }
+
+    fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
+        let mut topology = topology(view)?;
+        check_version(&topology, self.version)?;
+        let Some(next) = topology.voters.next.take() else {
+            return Ok(Effects::unchanged());
+        };
+        topology.voters.current = next;
+        Ok(put_voters(view, topology))
+    }
+}
+
+pub(super) fn check_version(topology: &Topology, (term, revision): VoterVersion) -> Result<(), Rejection> {
+    check_unchanged("the voters' term", topology.voters.version.0, term)?;
+    check_unchanged("the voters' revision", topology.voters.version.1, revision)
+}
+
+fn put_voters(view: &View<'_>, mut topology: Topology) -> Effects {
+    topology.voters.version = (view.mesh.term(), view.position.revision);
+    let changed = Event::VotersChanged(topology.voters.clone());
+    put_topology(view, topology).event(changed)
+}

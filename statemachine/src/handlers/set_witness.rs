@@ -1,0 +1,60 @@
+//! `config.set` with the setting `replication.witness`, which is an address and not a number.
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    SetConfig,
+    regions::{put_topology, topology_or_first},
+    set_config,
+};
+use crate::{
+    Effects, Handler, MeshState, Rejection, Rule, View, check, protection,
+    record::{Approvers, Config, Kind, check_endpoint},
+};
+
+/// Sets or removes the witness, together with other settings.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetConfigWithWitness {
+    /// The other settings; may be empty.
+    pub settings: SetConfig,
+    /// The witness, as `host:port`. `None` removes it.
+    pub witness: Option<String>,
+}
+
+impl Handler for SetConfigWithWitness {
+    fn action(&self) -> &'static str {
+        self.settings.action()
+    }
+
+    fn target(&self) -> Option<(Kind, String)> {
+        self.settings.target()
+    }
+
+    fn level(&self) -> u32 {
+        3
+    }
+
+    /// The witness affects fencing, as a cluster's descriptor does.
+    fn approvers(&self, mesh: &MeshState) -> Approvers {
+        self.settings
+            .approvers(mesh)
+            .max(protection::approvers(mesh, "clusters.apply"))
+    }
+
+    fn rules(&self) -> &'static [&'static Rule] {
+        &[check::FORM, check::SETTINGS_KNOWN]
+    }
+
+    fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
+        let witness = self.witness.as_deref();
+        view.check_form(
+            check::FORM,
+            witness.map_or(Ok(()), |address| check_endpoint(Config::WITNESS, address)),
+        )?;
+        let effects = set_config::put(view, self.settings.merged(view.mesh), witness, None)?;
+        Ok(match witness {
+            Some(_) => effects.and(put_topology(view, topology_or_first(view)?)),
+            None => effects,
+        })
+    }
+}
