@@ -15,6 +15,7 @@ const FILES: &[&str] = &[
     "meshkit/v1/shards.proto",
     "meshkit/v1/presence.proto",
     "meshkit/v1/rebalance.proto",
+    "meshkit/v1/replication.proto",
     "meshkit/v1/backup.proto",
     "meshkit/v1/node.proto",
     "meshkit/v1/auth.proto",

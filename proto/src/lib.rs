@@ -11,6 +11,7 @@ use prost_reflect::{DescriptorPool, MessageDescriptor};
 pub mod codec;
 pub mod codes;
 pub mod json;
+pub mod link;
 pub mod methods;
 pub mod names;
 

@@ -52,6 +52,7 @@ pub const HEADERS: &[Name] = &[
     name("Mesh-Ticket"),
     name("Mesh-Consistency"),
     name("Mesh-Route"),
+    name("Mesh-Routing"),
     name("Mesh-Timeout"),
     name("Mesh-Request-Id"),
     name("Mesh-CSRF-Token"),
@@ -65,10 +66,22 @@ pub const ANSWER_HEADERS: &[&str] = &[
     "Mesh-Code",
     "Mesh-Epoch",
     "Mesh-Leader",
+    "Mesh-Lease-Ms",
     "Mesh-Preview-Bin",
     "Mesh-Replayed",
     "Mesh-Revision",
+    "Mesh-Routing-Bin",
+    "Mesh-Staleness-Ms",
 ];
+
+/// Request header: the version of the [`Routing`](crate::v1::Routing) that the client has, or 0.
+pub const ROUTING: &str = "mesh-routing";
+/// Response header: the encoded [`Routing`](crate::v1::Routing), if the client's version differs.
+pub const ROUTING_BIN: &str = "mesh-routing-bin";
+/// Response header of a mutation: the time from the request's arrival to the end of the cluster's lease.
+pub const LEASE_MS: &str = "mesh-lease-ms";
+/// Response header of a local read on a cluster that is not active: the maximum age of the data.
+pub const STALENESS_MS: &str = "mesh-staleness-ms";
 
 /// Environment variables of `mesh` and of the SDK.
 pub const CLIENT_VARIABLES: &[Name] = &[

@@ -30,6 +30,7 @@ fn every_method_is_annotated() {
         "PeerService",
         "PresenceService",
         "RebalanceService",
+        "ReplicationService",
         "ShardService",
         "WatchService",
     ];
@@ -163,6 +164,9 @@ fn wide_integers_fit_json_numbers() {
         ("ttl_ms", "milliseconds: seven days at most"),
         ("for_ms", "milliseconds: a day at most"),
         ("policy_version", counted_by_commits),
+        ("lag_revisions", counted_by_commits),
+        ("hold_revision", counted_by_commits),
+        ("sequence", counted_by_commits),
         ("begun", counted_by_commits),
         ("at_revision", counted_by_commits),
         ("from_revision", counted_by_commits),
