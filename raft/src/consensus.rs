@@ -7,6 +7,7 @@ pub mod config;
 pub(crate) mod contacts;
 pub(crate) mod lead;
 pub(crate) mod leader_check;
+pub(crate) mod mesh_lease;
 pub mod propose;
 pub(crate) mod purge;
 pub(crate) mod raft;

@@ -168,6 +168,8 @@ pub enum Purpose {
     Raft,
     /// Another node's API port (requests forwarded to the leader).
     Api,
+    /// The API port of a node of any cluster of this mesh, or of its witness. The caller checks [`ConnInfo::identity`].
+    Link,
 }
 
 /// Where to connect to.

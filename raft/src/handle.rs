@@ -4,6 +4,8 @@ mod foresee;
 mod health;
 mod liveness;
 mod membership;
+mod mesh;
+mod seeder;
 mod successor;
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
@@ -16,7 +18,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use openraft::errors::{InitializeError, RaftError};
-use statemachine::{Entry, NodeId, Recorded, Replicated, Request, Stamp, cluster};
+use statemachine::{Entry, NodeId, Recorded, Request, Stamp, cluster};
 use tokio::sync::{broadcast, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -34,6 +36,7 @@ use crate::types::Runtime;
 pub use crate::consensus::propose::Committed;
 pub use crate::types::Endpoint;
 pub use membership::MemberChange;
+pub use seeder::{SeedError, Seeder};
 
 /// Between two attempts at something that fails while leadership changes.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
@@ -98,6 +101,9 @@ impl Handle {
     /// Commits a command. Leader only; the leader stamps the times. Returns when this node has
     /// applied it, so that a read of [`Handle::view`] afterwards sees it.
     ///
+    /// If this cluster may not serve the mesh, the answer is `NotActive` and nothing is logged. If that right ends before
+    /// the commit, the error is [`Error::Unavailable`].
+    ///
     /// # Errors
     /// [`Error::NotLeader`], [`Error::Overloaded`] and [`Error::TooLarge`]: it was not, and will
     /// not be, applied. Otherwise [`Error::maybe_applied`] says whether it may have been.
@@ -110,12 +116,6 @@ impl Handle {
     pub async fn propose_cluster(&self, command: cluster::Command, deadline: Instant) -> Result<Committed, Error> {
         self.check_running()?;
         self.node.proposer.propose_cluster(command, deadline).await
-    }
-
-    /// Commits what another cluster's apply decided. As [`Handle::propose`].
-    pub async fn propose_replicated(&self, replicated: Replicated, deadline: Instant) -> Result<Committed, Error> {
-        self.check_running()?;
-        self.node.proposer.propose_replicated(replicated, deadline).await
     }
 
     /// As [`Handle::propose`], but on a follower the request is carried to the leader, one hop.
@@ -155,14 +155,23 @@ impl Handle {
         if consistency == Consistency::Local {
             return Ok(self.view());
         }
+        let index = self
+            .across_elections(deadline, || self.node.reads.index(deadline))
+            .await?;
+        self.applied(index, deadline, false).await?;
+        Ok(self.view())
+    }
+
+    /// Retries a request for a read index while leadership changes, for at most the time of an election.
+    async fn across_elections<T, F>(&self, deadline: Instant, attempt: impl Fn() -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
         let patience = self.node.timing.election();
         let give_up = deadline.min(Instant::now() + patience);
         loop {
-            match self.node.reads.index(deadline).await {
-                Ok(index) => {
-                    self.applied(index, deadline, false).await?;
-                    return Ok(self.view());
-                }
+            match attempt().await {
+                Ok(index) => return Ok(index),
                 Err(error @ (Error::Unavailable { .. } | Error::NotLeader { .. })) => {
                     if Instant::now() + RETRY_PAUSE >= give_up {
                         return Err(match error {

@@ -2,7 +2,8 @@
 //!
 //! Owns: the Raft log with group commit ([`log`]), the state on disk with its history and
 //! snapshots ([`state`]), the node-to-node protocol ([`net`]), linearizable reads on every node
-//! ([`reads`]), the leader's mesh clock, and the broadcast of what was applied. All of it stands
+//! ([`reads`]), the leader's mesh clock and [`MeshLease`], seeding ([`Seeder`]),
+//! and the broadcast of what was applied. All of it stands
 //! on two seams: [`engine`] for disks and [`env`] for clocks and connections, so that it runs
 //! unchanged in a simulation.
 //!
@@ -23,7 +24,7 @@
 //! | `server`, [`status`], `offline` | requests of other nodes; status and watchdog; work on a stopped node's stores |
 //! | `consensus` | drives openraft: elections, leadership, proposals, reads, time-outs |
 //! | [`net`] | the node-to-node protocol and outgoing connections |
-//! | [`state`] | the applied state: history, views, snapshots, backups |
+//! | [`state`] | the applied state: history, views, snapshots, backups, seeds, tails |
 //! | [`log`] | the Raft log |
 //! | [`engine`], `runtime` | the storage interface; tasks and threads |
 //! | `types`, [`error`], [`mod@env`] | openraft's type parameters; errors; clocks and connections |
@@ -55,10 +56,11 @@ pub use state::{backup, health, rebuild, view};
 
 pub use consensus::checkup::Checkup;
 pub use consensus::config::Config;
+pub use consensus::mesh_lease::{MeshLease, Serving};
 pub use consensus::propose::{Carried, Committed};
 pub use consensus::reads::ReadMode;
 pub use error::{Error, Fatal, FatalKind, Leader, MembershipRefusal};
-pub use handle::{Consistency, Handle, MemberChange, start};
+pub use handle::{Consistency, Handle, MemberChange, SeedError, Seeder, start};
 pub use log::writer::LogCounters;
 pub use net::message::Vitals;
 pub use net::{Identity, JoinError, JoinRefusal, JoinRequest, RefusalCode, RefusalCounters};
@@ -67,7 +69,8 @@ pub use runtime::blocking::Threads;
 pub use runtime::safeguards::Safeguard;
 pub use state::backup::Backup;
 pub use state::health::{DiskSpace, Health, unfit_to_lead};
+pub use state::history::RawUnit;
 pub use state::rebuild::Rebuild;
-pub use state::view::View;
+pub use state::view::{TrailEntry, View};
 pub use status::{Member, Quorum, Role, Status, Trouble, VoterChange};
 pub use types::Endpoint;

@@ -5,8 +5,9 @@
 //! applied again from the Raft log, which is never purged beyond what was flushed here. All rows
 //! carry a generation number in front of their key; one row says which generation is current,
 //! where in the log it stands, and the head of the state. A snapshot is installed by writing a
-//! new generation beside the current one and then that one row.
+//! new generation beside the current one and then that one row. A seed is installed likewise.
 
+pub(crate) mod annex;
 pub(crate) mod apply;
 pub mod backup;
 pub(crate) mod generation;
@@ -20,6 +21,7 @@ pub(crate) mod publish;
 pub mod rebuild;
 pub(crate) mod rows;
 pub mod scrub;
+mod seed;
 pub(crate) mod shared;
 pub(crate) mod snapshot;
 pub(crate) mod snapshot_data;

@@ -1,5 +1,6 @@
 //! What a node knows of its cluster's consensus at the moment.
 
+pub(crate) mod serving;
 mod trouble;
 pub(crate) mod watchdog;
 

@@ -311,7 +311,28 @@ pub fn endpoint(node: u64) -> Endpoint {
 /// # Errors
 /// As [`start`].
 pub async fn start_node(network: &Network, node: u64, engines: Engines, config: Config) -> Result<Handle, Fatal> {
-    let identity = identity(node);
+    start_node_of(
+        network,
+        identity(node),
+        engines,
+        config,
+        Arc::new(SystemClock::default()),
+    )
+    .await
+}
+
+/// Starts a node of any cluster. Addresses depend only on the node's number, so each cluster needs its own network.
+///
+/// # Errors
+/// As [`start`].
+pub async fn start_node_of(
+    network: &Network,
+    identity: Identity,
+    engines: Engines,
+    config: Config,
+    clock: Arc<dyn Clock>,
+) -> Result<Handle, Fatal> {
+    let node = identity.node.0;
     let uri = identity.uri_of(identity.node);
     let boot = Boot {
         dial: network.dialer(Some(&uri)),
@@ -320,7 +341,7 @@ pub async fn start_node(network: &Network, node: u64, engines: Engines, config: 
         config,
         log: engines.log,
         state: engines.state,
-        clock: Arc::new(SystemClock::default()),
+        clock,
         seed: node,
         incarnation: Default::default(),
         pinned: None,

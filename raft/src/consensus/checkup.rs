@@ -39,17 +39,18 @@ pub(crate) struct Examiner {
 }
 
 impl Examiner {
-    /// What this node says of itself.
-    pub(crate) async fn examine(&self, revision: Revision) -> Vitals {
+    /// Returns this node's vitals. A seed can replace a revision, so the digest is left out unless `seeded_at` matches.
+    pub(crate) async fn examine(&self, revision: Revision, seeded_at: u64) -> Vitals {
         let (wall_ms, begun) = (self.clock.wall_ms(), self.clock.monotonic());
         self.reach(revision).await;
         let Soundness { publisher, health, .. } = &self.soundness;
         let view = publisher.view();
         let mesh = &view.state().mesh;
         let disk = health.disk();
+        let recent = mesh.recent_at(revision).filter(|_| view.seeded_at() == seeded_at);
         Vitals {
             wall_ms,
-            digest: mesh.recent_at(revision).map(|recent| recent.digest),
+            digest: recent.map(|recent| recent.digest),
             revision: match self.recovery.is_recovering() {
                 true => 0,
                 false => mesh.position().revision.0,
@@ -83,11 +84,16 @@ impl Examiner {
         deadline: Instant,
     ) -> Result<Checkup, NetError> {
         let (wall_ms, begun) = (self.clock.wall_ms(), self.clock.monotonic());
-        let vitals = if node == self.soundness.own {
-            self.examine(revision).await
+        let seeded_at = self.soundness.publisher.view().seeded_at();
+        let mut vitals = if node == self.soundness.own {
+            self.examine(revision, seeded_at).await
         } else {
-            self.request(pool, node, revision, deadline).await?
+            self.request(pool, node, (revision.0, seeded_at), deadline).await?
         };
+        if self.soundness.publisher.view().seeded_at() != seeded_at {
+            // The caller may have asked other nodes about the new history.
+            vitals.digest = None;
+        }
         let took = millis(self.clock.monotonic().saturating_sub(begun));
         let (offset_ms, uncertainty_ms) = offset(wall_ms, took, &vitals);
         Ok(Checkup {
@@ -101,7 +107,7 @@ impl Examiner {
         &self,
         pool: &Pool,
         node: NodeId,
-        revision: Revision,
+        (revision, seeded_at): (u64, u64),
         deadline: Instant,
     ) -> Result<Vitals, NetError> {
         let endpoint = {
@@ -112,7 +118,10 @@ impl Examiner {
         };
         let endpoint = endpoint.ok_or_else(|| NetError::Unreachable(format!("node {node} is not a member")))?;
         let conn = pool.link(node.0, &endpoint, Lane::Control).conn(deadline).await?;
-        let message = Message::Checkup { revision: revision.0 };
+        let message = match seeded_at {
+            0 => Message::Checkup { revision },
+            _ => Message::CheckupSeeded { revision, seeded_at },
+        };
         match conn.request(message, Vec::new(), deadline).await? {
             Message::CheckedUp(vitals) => Ok(vitals),
             other => Err(NetError::Protocol(format!("unexpected answer {other:?}"))),

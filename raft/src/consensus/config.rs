@@ -30,6 +30,8 @@ pub struct Config {
     pub keep_entries: u64,
     /// ...at least this many at a time.
     pub purge_batch: u64,
+    /// Bytes of the log that a cluster keeps while it is not active. It cuts the log at twice this size.
+    pub passive_keep_bytes: u64,
     /// Bytes that the log may reach while entries are kept for a node that is being rebuilt by snapshot.
     pub rebuild_log_bytes: u64,
     /// Entries sent to a follower in one request.
@@ -59,6 +61,7 @@ impl Default for Config {
             snapshot_after_entries: 100_000,
             keep_entries: 20_000,
             purge_batch: 10_000,
+            passive_keep_bytes: 128 << 20,
             rebuild_log_bytes: 4 << 30,
             append_entries: 1024,
             log: log::Limits::default(),

@@ -1,22 +1,22 @@
 //! Proposals: stamped with the leader's clocks, encoded once, bounded in size and number.
 
+mod admit;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use openraft::errors::{ChangeMembershipError, ClientWriteError, ForwardReason, ForwardToLeader, RaftError};
+use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use parking_lot::Mutex;
 use statemachine::clock::MeshClock;
 use statemachine::codec::{self, Format};
-use statemachine::{
-    Answer, Entry, FEATURE_LEVEL, NodeId, Proposal, Recorded, Rejection, Request, Revision, Stamp, cluster,
-};
+use statemachine::{Answer, Entry, NodeId, Proposal, Recorded, Rejection, Request, Revision, Role, Stamp};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout_at};
-use tracing::Instrument as _;
 
 use crate::consensus::lead::Lead;
-use crate::consensus::raft::{Raft, leader_of};
+use crate::consensus::mesh_lease::MeshLease;
+use crate::consensus::raft::{Raft, UNCONFIRMED, forwarded, leader_of};
 use crate::consensus::timing::Timing;
 use crate::engine::fatal::FatalLatch;
 use crate::env::Clock;
@@ -24,14 +24,11 @@ use crate::error::{Error, Leader, MembershipRefusal};
 use crate::net::NetError;
 use crate::net::message::{Lane, Message};
 use crate::net::pool::Pool;
-use crate::runtime::traces;
 use crate::state::publish::Publisher;
 use crate::types::{Command, CommittedLeaderId, TypeConfig};
 
 /// Between two attempts at a proposal that a lapsed lease holds up.
 const LEASE_PAUSE: Duration = Duration::from_millis(20);
-
-const UNCONFIRMED: &str = "no majority has confirmed the leader recently";
 
 /// Limits on proposals.
 #[derive(Clone, Debug)]
@@ -68,18 +65,25 @@ impl Committed {
     pub fn unit(&self) -> Option<&Arc<Recorded>> {
         match &self.answer {
             Answer::Recorded(unit) => Some(unit),
-            Answer::Refused(_) | Answer::AlreadyHere | Answer::ReplicationRefused(_) | Answer::Cluster(_) => None,
+            Answer::Refused(_)
+            | Answer::AlreadyHere
+            | Answer::ReplicationRefused(_)
+            | Answer::Cluster(_)
+            | Answer::Batch(_)
+            | Answer::Seed(_) => None,
         }
     }
 }
 
 /// A proposal that was committed by way of the leader.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Carried {
     /// Its log index. This node has applied it.
     pub log_index: u64,
     /// The revision it got, if any: [`View::unit`](crate::View::unit) says what came of it.
     pub revision: Option<Revision>,
+    /// `NotActive` or `HandingOver`, if it got no revision for one of these reasons.
+    pub refused: Option<Rejection>,
 }
 
 /// Proposes on behalf of this node.
@@ -94,8 +98,9 @@ pub(crate) struct Proposer {
     pub timing: Arc<Timing>,
     pub room: Semaphore,
     pub bytes: Semaphore,
-    /// Mesh time of the term in which this node leads.
-    pub mesh_clock: Mutex<Option<(u64, MeshClock)>>,
+    pub lease: Arc<MeshLease>,
+    /// The mesh clock, with the Raft term it belongs to and a flag that is set if the cluster was passive or fenced.
+    pub mesh_clock: Mutex<Option<((u64, bool), MeshClock)>>,
 }
 
 impl Proposer {
@@ -107,6 +112,7 @@ impl Proposer {
             timing: lead.timing.clone(),
             room: Semaphore::new(limits.in_flight),
             bytes: Semaphore::new(limits.in_flight_bytes),
+            lease: Arc::new(MeshLease::new(&lead, clock.clone())),
             mesh_clock: Mutex::new(None),
             clock,
             fatal,
@@ -124,13 +130,16 @@ impl Proposer {
             Ok(leader) => leader.term(),
             Err(forward) => return Err(forwarded(&forward, false)),
         };
-        let committed_ms = self.publisher.view().state().mesh.stamp().mesh_time_ms;
+        let view = self.publisher.view();
+        // A promotion restarts the clock from the last unit's time. Until then it ran towards this cluster's wall clock.
+        let period = (term, matches!(view.state().role(), Role::Passive | Role::Fenced));
+        let committed_ms = view.state().mesh.stamp().mesh_time_ms;
         let monotonic_ms = u64::try_from(self.clock.monotonic().as_millis()).unwrap_or(u64::MAX);
         let wall_ms = self.clock.wall_ms();
         let mut kept = self.mesh_clock.lock();
         let (_, clock) = match &mut *kept {
-            Some(kept) if kept.0 == term => kept,
-            other => other.insert((term, MeshClock::take_over(committed_ms, monotonic_ms, wall_ms))),
+            Some(kept) if kept.0 == period => kept,
+            other => other.insert((period, MeshClock::take_over(committed_ms, monotonic_ms, wall_ms))),
         };
         let mut mesh_time_ms = clock.now(monotonic_ms, wall_ms);
         if mesh_time_ms < committed_ms {
@@ -146,60 +155,6 @@ impl Proposer {
     pub(crate) fn take_over_clock(&self) {
         // Not leading any more is not this caller's concern.
         self.stamp().ok();
-    }
-
-    pub(crate) async fn propose(&self, request: Request, deadline: Instant) -> Result<Committed, Error> {
-        let stamp = self.stamp()?;
-        let view = self.publisher.view();
-        let (needed, current) = (request.command.handler().level(), view.state().mesh.feature_level());
-        let entry = Entry::Command(Box::new(request.stamp(stamp)));
-        let asked = entry.level();
-        let refused = if needed > current {
-            Some(Rejection::FeatureLevelTooLow { needed, current })
-        } else if asked > FEATURE_LEVEL {
-            let known = FEATURE_LEVEL;
-            Some(Rejection::FeatureLevelUnknown { asked, current, known })
-        } else {
-            None
-        };
-        if let Some(rejection) = refused {
-            // Not even into the log: there may be nodes that cannot read it, or that would have to stop.
-            return Ok(Committed {
-                log_index: view.applied_index().unwrap_or_default(),
-                answer: Answer::Refused(rejection),
-            });
-        }
-        let span = traces::proposing();
-        let _followed = self.publisher.traces().follow(&entry, &span);
-        self.commit(&entry, deadline).instrument(span).await
-    }
-
-    pub(crate) async fn propose_replicated(
-        &self,
-        replicated: statemachine::Replicated,
-        deadline: Instant,
-    ) -> Result<Committed, Error> {
-        // Only the leader proposes; what is replicated brings its own times.
-        self.stamp()?;
-        self.commit(&Entry::Replicated(replicated), deadline).await
-    }
-
-    pub(crate) async fn propose_cluster(
-        &self,
-        mut command: cluster::Command,
-        deadline: Instant,
-    ) -> Result<Committed, Error> {
-        let now = self.stamp()?;
-        let view = self.publisher.view();
-        let (needed, current) = (command.level(), view.state().mesh.feature_level());
-        if needed > current.max(1) {
-            return Ok(Committed {
-                log_index: view.applied_index().unwrap_or_default(),
-                answer: Answer::Refused(Rejection::FeatureLevelTooLow { needed, current }),
-            });
-        }
-        *command.stamp_mut() = now;
-        self.commit(&Entry::Cluster(command), deadline).await
     }
 
     /// Proposes an entry that has no times yet, here or, if another node leads, there.
@@ -230,6 +185,12 @@ impl Proposer {
             Ok(Message::Proposed { log_index, revision }) => Ok(Carried {
                 log_index,
                 revision: revision.map(Revision),
+                refused: None,
+            }),
+            Ok(Message::Rejected { rejection }) => Ok(Carried {
+                log_index: 0,
+                revision: None,
+                refused: Some(*rejection),
             }),
             Ok(Message::NotProposed { reason }) => Err(Error::unavailable(reason)),
             Ok(other) => Err(unknown(format!("the leader answered {other:?}"))),
@@ -259,12 +220,21 @@ impl Proposer {
                 .await?
             }
             Entry::Cluster(command) => self.propose_cluster(command, deadline).await?,
-            Entry::Replicated(replicated) => self.propose_replicated(replicated, deadline).await?,
+            Entry::Batch(batch) => self.propose_batch(batch, deadline).await?,
+            Entry::Replicated(_) | Entry::Seed(_) => self.propose_foreign(&entry, deadline).await?,
         };
         let revision = committed.unit().map(|unit| unit.unit.position.revision);
+        // Only these two are passed on: they imply a topology, and so nodes that know the message.
+        let refused = match committed.answer {
+            Answer::Refused(rejection @ (Rejection::NotActive { .. } | Rejection::HandingOver { .. })) => {
+                Some(rejection)
+            }
+            _ => None,
+        };
         Ok(Carried {
             log_index: committed.log_index,
             revision,
+            refused,
         })
     }
 
@@ -395,25 +365,5 @@ fn unknown(reason: String) -> Error {
     Error::Unavailable {
         reason,
         maybe_applied: true,
-    }
-}
-
-/// What openraft's pointer to the leader means to the caller.
-pub(crate) fn forwarded(forward: &ForwardToLeader<TypeConfig>, maybe_applied: bool) -> Error {
-    let unavailable = |reason: &str| Error::Unavailable {
-        reason: reason.into(),
-        maybe_applied,
-    };
-    match forward.reason {
-        ForwardReason::LeaseExpired => unavailable(UNCONFIRMED),
-        ForwardReason::LeadershipTransfer => unavailable("leadership is being handed over"),
-        ForwardReason::NotLeader => {
-            let leader = forward.leader_id.zip(forward.leader_node.as_ref());
-            let leader = leader.map(|(node, at)| Leader {
-                node: NodeId(node),
-                api: at.api.clone(),
-            });
-            Error::NotLeader { leader }
-        }
     }
 }

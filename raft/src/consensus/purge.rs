@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{Instant as _, RaftMetrics, ServerState};
+use statemachine::Role;
 use tokio::time::{sleep, timeout};
 
 use crate::consensus::config::Config;
@@ -38,7 +39,12 @@ impl Purger {
         let mut metrics = self.raft.metrics();
         let mut next = 0;
         loop {
-            let upto = self.upto(&metrics.borrow_watched());
+            let end_by_size = self.end_by_size();
+            let snapshot_end = metrics.borrow_watched().snapshot.map_or(0, |id| id.index + 1);
+            if end_by_size > Some(snapshot_end) && self.raft.trigger().snapshot().await.is_err() {
+                return;
+            }
+            let upto = self.upto(&metrics.borrow_watched(), end_by_size);
             if let Some(upto) = upto.filter(|upto| *upto >= next) {
                 next = upto + 1;
                 if self.raft.trigger().purge_log(upto).await.is_err() {
@@ -52,15 +58,30 @@ impl Purger {
         }
     }
 
+    /// Returns the first entry to keep if the log of a cluster that is not active has grown too large.
+    ///
+    /// Its entries hold seeds and batches of units, so limits on their number would allow tens of gigabytes.
+    fn end_by_size(&self) -> Option<u64> {
+        let (view, keep) = (self.state.publisher.view(), self.config.passive_keep_bytes);
+        if view.state().role() == Role::Active || self.log.bytes_since(0) <= keep.saturating_mul(2) {
+            return None;
+        }
+        Some(self.log.start_of_last(keep)?.min(view.applied_index()?))
+    }
+
     /// The last entry that may be removed now, if it is worth it.
-    fn upto(&self, metrics: &RaftMetrics<TypeConfig>) -> Option<u64> {
+    fn upto(&self, metrics: &RaftMetrics<TypeConfig>, end_by_size: Option<u64>) -> Option<u64> {
         // The snapshot of a node that has just started may be ahead of what is flushed.
         let flushed = metrics.snapshot?.index.min(self.state.durable()?.index);
         let end = (flushed + 1).saturating_sub(self.config.keep_entries);
+        let (end, batch) = match end_by_size {
+            Some(by_size) => (end.max(by_size.min(flushed + 1)), 1),
+            None => (end, self.config.purge_batch),
+        };
         self.state.rebuilds.follow(|node| self.receiver(metrics, node, end));
         let kept_after = self.state.rebuilds.kept_after(|after| self.excess(after));
         let purged = metrics.purged.map_or(0, |id| id.index + 1);
-        purge_upto(end, purged, kept_after, self.config.purge_batch)
+        purge_upto(end, purged, kept_after, batch)
     }
 
     /// Progress of a node that has installed a snapshot. Without it, entries before `end` would be removed.

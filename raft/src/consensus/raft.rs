@@ -1,9 +1,14 @@
 //! The openraft instance of a node.
 
 use openraft::async_runtime::watch::WatchReceiver;
+use openraft::errors::{ForwardReason, ForwardToLeader};
+use statemachine::NodeId;
 
+use crate::error::{Error, Leader};
 use crate::state::machine::StateMachine;
 use crate::types::{Endpoint, TypeConfig};
+
+pub(crate) const UNCONFIRMED: &str = "no majority has confirmed the leader recently";
 
 pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
@@ -13,4 +18,24 @@ pub(crate) fn leader_of(raft: &Raft) -> Option<(u64, Option<Endpoint>)> {
     let metrics = metrics.borrow_watched();
     let leader = metrics.current_leader?;
     Some((leader, metrics.membership_config.get_node(&leader).cloned()))
+}
+
+/// Converts openraft's pointer to the leader into an error.
+pub(crate) fn forwarded(forward: &ForwardToLeader<TypeConfig>, maybe_applied: bool) -> Error {
+    let unavailable = |reason: &str| Error::Unavailable {
+        reason: reason.into(),
+        maybe_applied,
+    };
+    match forward.reason {
+        ForwardReason::LeaseExpired => unavailable(UNCONFIRMED),
+        ForwardReason::LeadershipTransfer => unavailable("leadership is being handed over"),
+        ForwardReason::NotLeader => {
+            let leader = forward.leader_id.zip(forward.leader_node.as_ref());
+            let leader = leader.map(|(node, at)| Leader {
+                node: NodeId(node),
+                api: at.api.clone(),
+            });
+            Error::NotLeader { leader }
+        }
+    }
 }

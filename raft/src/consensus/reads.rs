@@ -7,14 +7,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{BoxFuture, FutureExt};
+use futures::future::{BoxFuture, FutureExt, join};
 use openraft::ReadPolicy;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::raft::linearizable_read::LinearizerOption;
+use statemachine::Rejection;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 
-use crate::consensus::raft::{Raft, leader_of};
+use crate::consensus::mesh_lease::MeshLease;
+use crate::consensus::raft::{Raft, forwarded, leader_of};
 use crate::consensus::timing::Timing;
 use crate::error::Error;
 use crate::net::NetError;
@@ -32,10 +34,13 @@ pub enum ReadMode {
     Lease,
 }
 
-/// The loops that serve the three queues of [`Reads`].
+/// The loops that serve the queues of [`Reads`].
 pub(crate) type ReadRounds = [BoxFuture<'static, ()>; 3];
 
-type Waiter = oneshot::Sender<Result<u64, Error>>;
+type Waiter<T = u64> = oneshot::Sender<Result<T, Error>>;
+
+/// A read index, or the reason why the leader may not serve the mesh.
+pub(crate) type ActiveIndex = Result<u64, Rejection>;
 
 /// Asks for read indexes. Cloning shares the rounds.
 #[derive(Clone)]
@@ -46,14 +51,25 @@ pub(crate) struct Reads {
     here: mpsc::Sender<Waiter>,
     /// Whoever has to know that this node leads, whatever its clock says of its lease.
     confirmed: mpsc::Sender<Waiter>,
+    /// Reads of this node that also need the leader's right to serve the mesh.
+    active: mpsc::Sender<Waiter<ActiveIndex>>,
+    lease: Arc<MeshLease>,
 }
 
 impl Reads {
     /// The reads of a node, and the loops that have to be run for them.
-    pub(crate) fn new(raft: Raft, pool: Pool, mode: ReadMode, queue: usize, timing: Arc<Timing>) -> (Self, ReadRounds) {
+    pub(crate) fn new(
+        raft: Raft,
+        pool: Pool,
+        mode: ReadMode,
+        queue: usize,
+        timing: Arc<Timing>,
+        lease: Arc<MeshLease>,
+    ) -> (Self, ReadRounds) {
         let (here, here_queue) = mpsc::channel(queue);
         let (confirmed, confirmed_queue) = mpsc::channel(queue);
         let (anywhere, anywhere_queue) = mpsc::channel(queue);
+        let (active, active_queue) = mpsc::channel(queue);
         let leads = |mode| Leader {
             raft: raft.clone(),
             mode,
@@ -70,7 +86,13 @@ impl Reads {
             raft,
             pool,
             here: here.clone(),
+            lease: lease.clone(),
         };
+        let gated = follower.clone();
+        let rounds_active = rounds(active_queue, timing.clone(), move |deadline| {
+            let follower = gated.clone();
+            async move { follower.active_index(deadline).await }
+        });
         let rounds_anywhere = rounds(anywhere_queue, timing, move |deadline| {
             let follower = follower.clone();
             async move { follower.index(deadline).await }
@@ -79,7 +101,10 @@ impl Reads {
             anywhere,
             here,
             confirmed,
+            active,
+            lease,
         };
+        let rounds_anywhere = join(rounds_anywhere, rounds_active).map(drop);
         (reads, [rounds_here, rounds_confirmed, rounds_anywhere.boxed()])
     }
 
@@ -93,13 +118,23 @@ impl Reads {
         ask(&self.confirmed, deadline).await
     }
 
+    /// Returns the read index if the leader, wherever it is, may serve the mesh.
+    pub(crate) async fn active_index(&self, deadline: Instant) -> Result<ActiveIndex, Error> {
+        ask(&self.active, deadline).await
+    }
+
+    /// Returns the read index if this node leads and may serve the mesh.
+    pub(crate) async fn active_index_here(&self, deadline: Instant) -> Result<ActiveIndex, Error> {
+        self.lease.admit_read(self.index_here(deadline).await?, deadline).await
+    }
+
     /// The read index, if this node is the leader.
     pub(crate) async fn index_here(&self, deadline: Instant) -> Result<u64, Error> {
         ask(&self.here, deadline).await
     }
 }
 
-async fn ask(queue: &mpsc::Sender<Waiter>, deadline: Instant) -> Result<u64, Error> {
+async fn ask<T>(queue: &mpsc::Sender<Waiter<T>>, deadline: Instant) -> Result<T, Error> {
     let (waiter, answer) = oneshot::channel();
     match queue.try_send(waiter) {
         Ok(()) => {}
@@ -118,10 +153,10 @@ async fn ask(queue: &mpsc::Sender<Waiter>, deadline: Instant) -> Result<u64, Err
 }
 
 /// One round after the other, each for all who wait when it begins.
-async fn rounds<F, R>(mut queue: mpsc::Receiver<Waiter>, timing: Arc<Timing>, round: F)
+async fn rounds<T: Clone, F, R>(mut queue: mpsc::Receiver<Waiter<T>>, timing: Arc<Timing>, round: F)
 where
     F: Fn(Instant) -> R + Send,
-    R: Future<Output = Result<u64, Error>> + Send,
+    R: Future<Output = Result<T, Error>> + Send,
 {
     while let Some(first) = queue.recv().await {
         let mut waiters = vec![first];
@@ -177,7 +212,7 @@ impl Leader {
         match self.raft.get_read_linearizer(option).await {
             Ok(linearizer) => Ok(linearizer.read_log_id().index()),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
-                Err(crate::consensus::propose::forwarded(&forward, false))
+                Err(forwarded(&forward, false))
             }
             Err(RaftError::APIError(error)) => Err(Error::unavailable(error.to_string())),
             Err(RaftError::Fatal(fatal)) => Err(Error::unavailable(fatal.to_string())),
@@ -190,20 +225,42 @@ struct Follower {
     raft: Raft,
     pool: Pool,
     here: mpsc::Sender<Waiter>,
+    lease: Arc<MeshLease>,
 }
 
 impl Follower {
     async fn index(&self, deadline: Instant) -> Result<u64, Error> {
+        match self.request(Message::ReadIndex, deadline).await? {
+            None => ask(&self.here, deadline).await,
+            Some(Message::ReadIndexIs { index }) => Ok(index),
+            Some(other) => Err(unexpected(&other)),
+        }
+    }
+
+    async fn active_index(&self, deadline: Instant) -> Result<ActiveIndex, Error> {
+        match self.request(Message::ReadActive, deadline).await? {
+            None => self.lease.admit_read(ask(&self.here, deadline).await?, deadline).await,
+            Some(Message::ReadIndexIs { index }) => {
+                self.lease.set_cleared();
+                Ok(Ok(index))
+            }
+            Some(Message::Rejected { rejection }) => Ok(Err(*rejection)),
+            Some(other) => Err(unexpected(&other)),
+        }
+    }
+
+    /// Sends a request to the leader. Returns `None` if this node is the leader.
+    async fn request(&self, message: Message, deadline: Instant) -> Result<Option<Message>, Error> {
         let own = self.pool.dialer.own.node.0;
         let (leader, endpoint) = match leader_of(&self.raft) {
-            Some((leader, _)) if leader == own => return ask(&self.here, deadline).await,
+            Some((leader, _)) if leader == own => return Ok(None),
             Some((leader, Some(endpoint))) => (leader, endpoint),
             Some((_, None)) | None => return Err(Error::unavailable("no leader is known")),
         };
         let link = self.pool.link(leader, &endpoint, Lane::Control);
         let ask_leader = || async {
             let conn = link.conn(deadline).await?;
-            conn.request(Message::ReadIndex, Vec::new(), deadline).await
+            conn.request(message.clone(), Vec::new(), deadline).await
         };
         let answer = match ask_leader().await {
             // A connection ends when certificates are replaced, among other reasons. To ask again changes nothing.
@@ -211,10 +268,13 @@ impl Follower {
             answer => answer,
         };
         match answer {
-            Ok(Message::ReadIndexIs { index }) => Ok(index),
-            Ok(other) => Err(Error::unavailable(format!("the leader answered {other:?}"))),
+            Ok(answer) => Ok(Some(answer)),
             Err(NetError::Timeout) => Err(Error::unavailable("the leader does not answer")),
             Err(error) => Err(Error::unavailable(format!("the leader: {error}"))),
         }
     }
+}
+
+fn unexpected(answer: &Message) -> Error {
+    Error::unavailable(format!("the leader answered {answer:?}"))
 }

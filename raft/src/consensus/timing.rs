@@ -37,11 +37,11 @@ pub(crate) struct Timing {
 }
 
 impl Timing {
-    pub(crate) fn new(configured: Configured) -> Self {
+    pub(crate) fn new(configured: Configured, safeguards: Arc<Safeguards>) -> Self {
         Self {
             configured,
             contacts: Arc::default(),
-            safeguards: Arc::default(),
+            safeguards,
         }
     }
 

@@ -39,6 +39,12 @@ impl Length {
         }
     }
 
+    /// Returns the index of a late entry from which on the log has at least `bytes`, or `None` if it is shorter.
+    pub(crate) fn start_of_last(&self, bytes: u64) -> Option<u64> {
+        let enough = self.marks.partition_point(|(_, before)| self.total - before >= bytes);
+        self.marks.get(enough.checked_sub(1)?).map(|(index, _)| *index)
+    }
+
     /// Bytes of the entries from `index` on, and of up to a step more.
     pub(crate) fn since(&self, index: u64) -> u64 {
         let after = self.marks.partition_point(|(mark, _)| *mark <= index);

@@ -20,7 +20,7 @@ use crate::runtime::blocking::Threads;
 use crate::types::{LogIdRow, VoteRow};
 
 /// Rows checked in one call to the engine.
-const SCAN_ROWS: usize = 4096;
+const SCAN_ROWS: usize = 64;
 
 /// Opens the log on `engine`. Blocks while it reads all of it.
 ///

@@ -19,8 +19,8 @@ use crate::runtime::blocking::Threads;
 use crate::types::entry::LogEntry;
 use crate::types::{TypeConfig, Vote};
 
-/// Rows taken from the engine in one call.
-const SCAN_ROWS: usize = 1024;
+/// Rows taken from the engine in one call. Few, because a chunk of a seed has about 512 KiB.
+const SCAN_ROWS: usize = 64;
 
 /// Reads the log. Cloning shares it.
 #[derive(Clone)]

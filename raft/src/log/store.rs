@@ -27,6 +27,11 @@ impl Synced {
         }
     }
 
+    /// Returns the index at which roughly the last `bytes` of the log begin, or `None` if it is shorter.
+    pub(crate) fn start_of_last(&self, bytes: u64) -> Option<u64> {
+        self.0.lock().length.start_of_last(bytes)
+    }
+
     /// Bytes of the entries from `index` on, roughly.
     pub(crate) fn bytes_since(&self, index: u64) -> u64 {
         self.0.lock().length.since(index)

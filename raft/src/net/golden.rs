@@ -111,6 +111,14 @@ pub(super) fn messages() -> Vec<Message> {
             sequence: 300,
             proof: Hash([7; 32]),
         },
+        Message::ReadActive,
+        Message::Rejected {
+            rejection: Box::new(statemachine::Rejection::MeshNotInitialized),
+        },
+        Message::CheckupSeeded {
+            revision: 300,
+            seeded_at: 7,
+        },
     ]
 }
 

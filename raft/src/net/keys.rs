@@ -35,7 +35,7 @@ pub(crate) fn may_propose(
     entry: &Entry,
 ) -> Result<(), String> {
     // Members of the first release check nothing, and begin sessions this way.
-    if feature_level < LEVEL {
+    if feature_level < LEVEL && !matches!(entry, Entry::Batch(_) | Entry::Seed(_)) {
         return Ok(());
     }
     let (what, may) = match entry {
@@ -49,7 +49,7 @@ pub(crate) fn may_propose(
             let handler = proposal.command.handler();
             (handler.action(), handler.is_carried())
         }
-        Entry::Replicated(_) => ("entries of another cluster", false),
+        Entry::Replicated(_) | Entry::Batch(_) | Entry::Seed(_) => ("entries of another cluster", false),
     };
     may.then_some(())
         .ok_or_else(|| format!("node {node} may not have {what} proposed: the caller's own credential is needed"))

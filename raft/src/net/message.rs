@@ -6,15 +6,15 @@
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
-use statemachine::Hash;
 use statemachine::codec::{self, Format};
+use statemachine::{Hash, Rejection};
 
 use crate::net::identity::RefusalCode;
 use crate::state::rows::Current;
 use crate::types::{Endpoint, LogIdRow, VoteRow};
 
 /// Number of variants of [`Message`].
-const MESSAGES: u32 = 28;
+const MESSAGES: u32 = 31;
 
 /// What a connection is used for.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash, Serialize, Deserialize)]
@@ -145,6 +145,17 @@ pub(crate) enum Message {
         sequence: u64,
         proof: Hash,
     },
+    /// Asks for a read index, on the condition that the leader may serve the mesh. Sent only if the mesh has a topology.
+    ReadActive,
+    /// The leader refuses a read or a proposal, because it may not serve the mesh or is handing it over.
+    Rejected {
+        rejection: Box<Rejection>,
+    },
+    /// A checkup in a cluster that was seeded. The receiver reports a digest only if it has switched to the same seed.
+    CheckupSeeded {
+        revision: u64,
+        seeded_at: u64,
+    },
 }
 
 impl Message {
@@ -249,9 +260,9 @@ mod tests {
 
     #[test]
     fn messages_of_later_versions_are_told_from_damaged_ones() {
-        let last = Message::Vouch {
-            sequence: 1,
-            proof: Hash::default(),
+        let last = Message::CheckupSeeded {
+            revision: 1,
+            seeded_at: 2,
         };
         let bytes = codec::encode(Format::Wire, &last);
         assert_eq!(codec::variant(Format::Wire, &bytes), Some(MESSAGES - 1));

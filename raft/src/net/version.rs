@@ -18,7 +18,7 @@ pub(crate) struct Versions {
 /// | version | adds |
 /// |---|---|
 /// | 1 | every message up to `JoinRefused` |
-/// | 2 | `Unsupported` and `Vouch`; a second part in the welcome |
+/// | 2 | `Unsupported` to `CheckupSeeded`; a second part in the welcome |
 pub(crate) const SPOKEN: Versions = Versions { lowest: 1, highest: 2 };
 
 impl Versions {

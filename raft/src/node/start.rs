@@ -34,8 +34,8 @@ use crate::server::Server;
 use crate::state::health::Soundness;
 use crate::state::publish::Publisher;
 use crate::state::scrub;
-use crate::status::Status;
 use crate::status::watchdog::Watched;
+use crate::status::{Status, serving};
 
 impl Node {
     /// Starts a node. Must run in the scope of its seed.
@@ -51,7 +51,8 @@ impl Node {
 
         let pool = Pool::new(dialer(&boot, &recovery, &publisher));
         let soundness = Soundness::new(own, publisher.clone());
-        let timing = Arc::new(Timing::new(config.into()));
+        let safeguards = machine.shared.applier.lock().safeguards.clone();
+        let timing = Arc::new(Timing::new(config.into(), safeguards));
         let factory = Factory {
             pool: pool.clone(),
             soundness: soundness.clone(),
@@ -66,8 +67,8 @@ impl Node {
         let proposer = Proposer::new(lead, boot.clock.clone(), fatal.clone(), config.proposals.clone());
         let (campaign, proposer) = (Arc::new(campaign), Arc::new(proposer));
         let watched = Watched::new(proposer.clone(), campaign.clone(), machine.clone(), pool.clone());
-        let (mode, queue) = (config.reads, config.reads_waiting);
-        let (reads, read_rounds) = Reads::new(raft.clone(), pool.clone(), mode, queue, timing.clone());
+        let (mode, queue, lease) = (config.reads, config.reads_waiting, proposer.lease.clone());
+        let (reads, read_rounds) = Reads::new(raft.clone(), pool.clone(), mode, queue, timing.clone(), lease);
         let (status_sender, status) = watch::channel(watched.status());
         let node = Self {
             own: boot.identity,
@@ -137,7 +138,9 @@ impl Node {
         self.spawn(self.campaign.clone().run());
         self.spawn(scrub::run(state.clone(), health.clone(), self.config.scrub));
         self.spawn(settle::run(raft.clone()));
+        let serving = serving::run(self.proposer.lease.clone(), reads.clone(), self.status.clone());
         self.spawn(purger.run());
+        self.spawn(serving);
     }
 
     /// Spawns a task that ends with this node.

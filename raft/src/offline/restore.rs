@@ -3,6 +3,9 @@
 //! The restored state stands where a new cluster's first membership does, at index 0 of the log: to consensus the cluster
 //! has just been formed, and its other nodes, which are empty, get the state as a snapshot. `RestoreMesh` is applied to
 //! it before anything else can be, by the same `apply` as every other command.
+//!
+//! If the mesh has several clusters, one of them may know a longer history. The new cluster then begins no timeline and
+//! starts fenced.
 
 use std::sync::Arc;
 
@@ -15,7 +18,7 @@ use crate::engine::checksum::seal;
 use crate::engine::{Batch, Durability, Engine, EngineError, Table};
 use crate::log::meta;
 use crate::net::Identity;
-use crate::offline::format;
+use crate::offline::{fence, format};
 use crate::state::load;
 use crate::state::rows::{CURRENT, Current, engine_table, full_key};
 use crate::types::{Endpoint, LogIdRow, MembershipRow, StoredMembershipRow};
@@ -48,7 +51,7 @@ pub struct Restore {
 pub struct Restored {
     /// Where the restored history ends: the backup's position.
     pub from: Position,
-    /// The position of `RestoreMesh`.
+    /// The position of `RestoreMesh`; equal to `from` if the cluster is fenced.
     pub to: Position,
     /// The state after it.
     pub state: State,
@@ -93,7 +96,7 @@ impl Restore {
     }
 
     /// Ends it: reads everything back, applies `proposal`, which has to be `RestoreMesh`, and forms the cluster of
-    /// `members`.
+    /// `members`. If the mesh has several clusters, the new one is fenced instead of applying `proposal`.
     ///
     /// # Errors
     /// The rows do not add up to the header, or the mesh refuses the command.
@@ -118,19 +121,8 @@ impl Restore {
             head: header.head.clone(),
         };
         let mut state = load::generation(&*self.state, &current)?;
-        let applied = statemachine::apply(&mut state, &Entry::Command(Box::new(proposal)));
-        let unit = match applied.answer {
-            Answer::Recorded(unit) => unit,
-            Answer::Refused(rejection) => return Err(RestoreError::Rejected(rejection)),
-            Answer::AlreadyHere | Answer::ReplicationRefused(_) | Answer::Cluster(_) => {
-                return Err(EngineError::corrupt("backup", "a command was not answered as one").into());
-            }
-        };
-        if let Outcome::Rejected(rejection) = &unit.unit.outcome {
-            return Err(RestoreError::Rejected(rejection.clone()));
-        }
         let mut batch = Batch::new();
-        for row in applied.rows {
+        for row in apply_first(&mut state, proposal)? {
             let (table, key) = (engine_table(row.table), full_key(GENERATION, &row.key));
             match row.value {
                 Some(value) => batch.put(table, key, seal(value)),
@@ -152,5 +144,29 @@ impl Restore {
             to: state.mesh.position(),
             state,
         })
+    }
+}
+
+/// Applies the new cluster's first entries, and returns their rows.
+fn apply_first(state: &mut State, proposal: Proposal) -> Result<Vec<rows::RowChange>, RestoreError> {
+    if state.mesh.is_replicated() {
+        let entries = fence::instead_of(&proposal, state.mesh.term());
+        return Ok(entries
+            .iter()
+            .flat_map(|entry| statemachine::apply(state, entry).rows)
+            .collect());
+    }
+    let applied = statemachine::apply(state, &Entry::Command(Box::new(proposal)));
+    match applied.answer {
+        Answer::Recorded(unit) => match &unit.unit.outcome {
+            Outcome::Rejected(rejection) => Err(RestoreError::Rejected(rejection.clone())),
+            Outcome::Applied { .. } | Outcome::Staged { .. } | Outcome::Replayed { .. } => Ok(applied.rows),
+        },
+        Answer::Refused(rejection) => Err(RestoreError::Rejected(rejection)),
+        Answer::AlreadyHere
+        | Answer::ReplicationRefused(_)
+        | Answer::Cluster(_)
+        | Answer::Batch(_)
+        | Answer::Seed(_) => Err(EngineError::corrupt("backup", "a command was not answered as one").into()),
     }
 }

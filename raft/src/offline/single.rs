@@ -3,13 +3,14 @@
 //! Works on the stores of a node that does not run. Everything in this node's log is kept, and a new membership, this
 //! node alone, is put behind it, under a term of its own. What the lost nodes acknowledged among themselves and this one
 //! never received is gone: that is why `RecoverMesh` begins a new timeline, and why the lost nodes may not come back.
+//! If the mesh has other clusters, they may still have those writes. The cluster then begins no timeline and starts fenced.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use openraft::EntryPayload;
 use openraft::entry::RaftEntry;
 use statemachine::codec::{self, Format};
-use statemachine::{Entry, NodeId, Origin, Position, Proposal, RecoverMesh, Stamp, State, TimelineId, cluster};
+use statemachine::{Answer, Entry, NodeId, Origin, Position, Proposal, RecoverMesh, Stamp, State, TimelineId, cluster};
 
 use crate::consensus::recovery;
 use crate::engine::checksum::seal;
@@ -19,12 +20,12 @@ use crate::log::reader::decode;
 use crate::log::tail::next;
 use crate::log::{key, meta, open};
 use crate::net::Identity;
-use crate::offline::format;
+use crate::offline::{fence, format};
 use crate::state;
 use crate::types::{Command, Endpoint, LogId, Membership, Payload, StoredMembership, VoteRow};
 
 /// Rows read in one call to the engine.
-const SCAN_ROWS: usize = 4096;
+const SCAN_ROWS: usize = 64;
 
 /// Where a node that does not run stands.
 #[derive(Debug)]
@@ -41,8 +42,11 @@ pub struct Standing {
     pub recovering: bool,
     /// The position of the state on disk; entries after it are applied at the next start.
     pub position: Position,
+    /// True if the mesh has other clusters, so that the recovered cluster starts fenced.
+    pub has_other_clusters: bool,
     end: End,
     vote_term: u64,
+    /// The state after the whole log, except for seeds.
     state: State,
 }
 
@@ -64,13 +68,27 @@ impl Standing {
     /// The stores are damaged, or another's.
     pub fn read(log: &dyn Engine, state_store: &dyn Engine, own: &Identity) -> Result<Self, EngineError> {
         format::claim(log, state_store, own)?;
-        let (current, state) = state::load::open(state_store)?;
+        let (current, mut state) = state::load::open(state_store)?;
         let membership = StoredMembership::try_from(current.membership.clone())
             .map_err(|e| EngineError::corrupt("table state_meta, row current", e))?;
         let tail = open::load(log, 0)?;
         let applied = current.applied.map(LogId::from);
         offline::check(&tail, applied, current.installed.map(LogId::from))?;
-        let membership = last_membership(log, next(applied), membership.membership().clone())?;
+        let (position, mut membership) = (state.mesh.position(), membership.membership().clone());
+        let mut is_seeded = false;
+        // The state on disk can be behind the log, which may enroll another cluster.
+        each_payload(log, next(applied), |payload| {
+            match payload {
+                EntryPayload::Blank => {}
+                EntryPayload::Membership(later) => membership = later.clone(),
+                EntryPayload::Normal(command) => {
+                    let entry = codec::decode(Format::Entry, &command.0)
+                        .map_err(|error| EngineError::undecodable("table log", &error))?;
+                    is_seeded |= matches!(statemachine::apply(&mut state, &entry).answer, Answer::Seed(Ok(_)));
+                }
+            }
+            Ok(())
+        })?;
         let end = End::of(&tail, applied);
         let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
         Ok(Self {
@@ -79,7 +97,8 @@ impl Standing {
             committed: index(tail.committed).max(index(applied)),
             last: index(end.last),
             recovering: log.get(Table::LogMeta, recovery::KEY)?.is_some(),
-            position: state.mesh.position(),
+            position,
+            has_other_clusters: is_seeded || state.mesh.is_replicated(),
             end,
             vote_term: tail.vote.as_ref().map_or(0, |vote| VoteRow::from(vote).term),
             state,
@@ -155,26 +174,29 @@ impl Standing {
                 reason: origin.reason.clone(),
             })
         });
-        std::iter::once(Entry::Command(Box::new(recover)))
-            .chain(removals)
-            .collect()
+        let first = match self.has_other_clusters {
+            true => fence::instead_of(&recover, self.state.mesh.term()),
+            false => vec![Entry::Command(Box::new(recover))],
+        };
+        first.into_iter().chain(removals).collect()
     }
 }
 
-/// The last membership in the log from entry `from` on, which follows the last applied one; `applied` if it has none.
-fn last_membership(log: &dyn Engine, mut from: u64, applied: Membership) -> Result<Membership, EngineError> {
-    let mut found = applied;
+/// Visits the log from entry `from` on.
+fn each_payload(
+    log: &dyn Engine,
+    mut from: u64,
+    mut visit: impl FnMut(&Payload) -> Result<(), EngineError>,
+) -> Result<(), EngineError> {
     loop {
         let rows = log.scan(Table::Log, &key(from), &key(u64::MAX), SCAN_ROWS)?;
         if rows.is_empty() {
-            return Ok(found);
+            return Ok(());
         }
         for row in rows {
             let entry = decode(row)?;
             from = entry.index() + 1;
-            if let EntryPayload::Membership(membership) = entry.payload() {
-                found = membership.clone();
-            }
+            visit(entry.payload())?;
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Behaviours that keep a cluster writing through slow links, partitions and full disks.
+//! Behaviours that keep a cluster writing through slow links, partitions and full disks, and a failover safe.
 //!
 //! Each can be taken out of a node in a simulation, to check that the simulation finds the fault again.
 
@@ -13,6 +13,14 @@ pub enum Safeguard {
     StepDown = 2,
     /// Leadership is handed only to a voter that can lead at once.
     ReadySuccessor = 4,
+    /// An emergency promotion waits until the active cluster's lease has expired.
+    LeaseWait = 8,
+    /// A planned failover takes effect only through a unit in the active cluster's log.
+    LoggedHandOver = 16,
+    /// A seeding keeps the units that it cuts off.
+    TailExport = 32,
+    /// Only the active cluster gives leases to peers.
+    ActiveOnlyLeases = 64,
 }
 
 /// The safeguards of one node. All are in force unless a simulation takes them out.

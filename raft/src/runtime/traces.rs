@@ -83,6 +83,6 @@ impl Drop for Followed {
 fn request_of(entry: &Entry) -> Option<&str> {
     match entry {
         Entry::Command(proposal) => Some(proposal.origin.request_id.as_str()).filter(|id| !id.is_empty()),
-        Entry::Replicated(_) | Entry::Cluster(_) => None,
+        Entry::Replicated(_) | Entry::Cluster(_) | Entry::Batch(_) | Entry::Seed(_) => None,
     }
 }

@@ -36,10 +36,16 @@ impl Server {
                 Err("this node's state cannot be relied on, so it does not campaign".to_owned())
             }
             // A node without a membership is being rebuilt, which the others learn from its answer.
-            Message::Checkup { revision } if !self.is_initialized() => {
-                Ok(Message::CheckedUp(self.examiner.examine(Revision(revision)).await))
+            Message::Checkup { revision } | Message::CheckupSeeded { revision, .. } if !self.is_initialized() => {
+                Ok(self.checkup(revision, 0).await)
             }
-            Message::Propose { .. } | Message::ReadIndex | Message::Checkup { .. } if !self.is_member(node) => {
+            Message::Propose { .. }
+            | Message::ReadIndex
+            | Message::ReadActive
+            | Message::Checkup { .. }
+            | Message::CheckupSeeded { .. }
+                if !self.is_member(node) =>
+            {
                 Err(format!("node {node} is not a member of this cluster"))
             }
             Message::Transfer { from, to, last } => {
@@ -57,13 +63,30 @@ impl Server {
             }
             Message::Propose { patience_ms } => self.propose((node, shown), patience_ms, parts).await,
             Message::Join { secret, endpoint } => join::admit(&self.raft, &self.proposer, node, secret, endpoint).await,
-            Message::Checkup { revision } => {
-                let vitals = self.examiner.examine(Revision(revision)).await;
-                Ok(Message::CheckedUp(vitals))
-            }
+            Message::Checkup { revision } => Ok(self.checkup(revision, 0).await),
+            Message::CheckupSeeded { revision, seeded_at } => Ok(self.checkup(revision, seeded_at).await),
+            Message::ReadActive => self.read_active().await,
             other => Err(format!("{other:?} is not a request")),
         };
         answer.unwrap_or_else(|reason| Message::Failed { reason })
+    }
+
+    async fn checkup(&self, revision: u64, seeded_at: u64) -> Message {
+        Message::CheckedUp(self.examiner.examine(Revision(revision), seeded_at).await)
+    }
+
+    async fn read_active(&self) -> Result<Message, String> {
+        match self
+            .reads
+            .active_index_here(Instant::now() + self.timing.answer())
+            .await
+        {
+            Ok(Ok(index)) => Ok(Message::ReadIndexIs { index }),
+            Ok(Err(rejection)) => Ok(Message::Rejected {
+                rejection: Box::new(rejection),
+            }),
+            Err(error) => Err(error.to_string()),
+        }
     }
 
     async fn propose(
@@ -81,7 +104,17 @@ impl Server {
         }
         let patience = Duration::from_millis(patience_ms).min(self.limits.install_timeout);
         match self.proposer.carried(entry, Instant::now() + patience).await {
-            Ok(Carried { log_index, revision }) => Ok(Message::Proposed {
+            Ok(Carried {
+                refused: Some(rejection),
+                ..
+            }) => Ok(Message::Rejected {
+                rejection: Box::new(rejection),
+            }),
+            Ok(Carried {
+                log_index,
+                revision,
+                refused: None,
+            }) => Ok(Message::Proposed {
                 log_index,
                 revision: revision.map(|r| r.0),
             }),

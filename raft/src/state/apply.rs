@@ -7,12 +7,15 @@ use openraft::EntryPayload;
 use openraft::entry::RaftEntry;
 use openraft::storage::ApplyResponder;
 use statemachine::codec::{self, Format};
-use statemachine::{Answer, Entry, FEATURE_LEVEL, Recorded, State};
+use statemachine::seed::Step;
+use statemachine::{Answer, Entry, FEATURE_LEVEL, Recorded, Role, State, TimelineId};
 
 use crate::engine::checksum::seal;
 use crate::engine::{Batch, Durability, Engine, EngineError, Table};
 use crate::env::Clock;
-use crate::state::generation::Generation;
+use crate::runtime::safeguards::Safeguards;
+use crate::state::annex::Annex;
+use crate::state::generation::{Generation, Generations};
 use crate::state::history::History;
 use crate::state::publish::Publisher;
 use crate::state::rows::{CURRENT, Current, TABLES, engine_table, full_key, generation_range};
@@ -29,6 +32,13 @@ pub(crate) struct Applier {
     pub installed: Option<LogId>,
     pub membership: StoredMembership,
     pub generation: Arc<Generation>,
+    pub generations: Arc<Generations>,
+    pub annex: Arc<Annex>,
+    /// The generation that holds the rows of the seeding in progress.
+    pub staging: Option<Arc<Generation>>,
+    /// Generations that the pending batch stops using. Their rows must stay until it is written.
+    pub replaced: Vec<Arc<Generation>>,
+    pub safeguards: Arc<Safeguards>,
     /// Bytes written since the last flush began.
     pub unflushed_bytes: usize,
     /// When the last flush began.
@@ -56,18 +66,33 @@ impl Applier {
         let mut units = Vec::new();
         let mut answers = Vec::new();
         for (entry, responder) in items {
+            let before = active_timeline(&self.state);
             let answer = self.entry(&entry, &mut batch, &mut units)?;
+            self.applied = Some(entry.log_id());
             if let Some(responder) = responder {
+                // Only the proposer knows that the entry is fresh. Other nodes may be replaying an old log.
+                if active_timeline(&self.state).is_some_and(|now| Some(now) != before) {
+                    self.publisher.set_cleared();
+                }
                 answers.push((responder, answer));
             }
         }
-        batch.put(Table::StateMeta, CURRENT, self.current().encode());
-        self.unflushed_bytes += batch.bytes();
-        self.engine.write(batch, Durability::Unlogged)?;
+        self.write(batch)?;
         self.publisher
             .publish(self.state.clone(), self.applied, self.history(), units);
         for (responder, answer) in answers {
             responder.send(Reply(answer));
+        }
+        Ok(())
+    }
+
+    /// Writes the rows of the entries applied so far, together with the row that makes them current.
+    fn write(&mut self, mut batch: Batch) -> Result<(), EngineError> {
+        batch.put(Table::StateMeta, CURRENT, self.current().encode());
+        self.unflushed_bytes += batch.bytes();
+        self.engine.write(batch, Durability::Unlogged)?;
+        for generation in self.replaced.drain(..) {
+            self.generations.retire(&generation);
         }
         Ok(())
     }
@@ -79,7 +104,6 @@ impl Applier {
         units: &mut Vec<Arc<Recorded>>,
     ) -> Result<Option<Answer>, EngineError> {
         let log_id = entry.log_id();
-        self.applied = Some(log_id);
         match entry.payload() {
             EntryPayload::Blank => Ok(None),
             EntryPayload::Membership(membership) => {
@@ -110,8 +134,18 @@ impl Applier {
                         None => batch.delete(table, key),
                     }
                 }
-                if let Answer::Recorded(unit) = &applied.answer {
-                    units.push(unit.clone());
+                if let (Entry::Seed(seed), Answer::Seed(Ok(_))) = (decoded, &applied.answer) {
+                    if matches!(seed.step, Step::Finish { .. }) {
+                        // The switch reads the rows of earlier entries.
+                        self.write(std::mem::take(batch))?;
+                    }
+                    return Ok(Some(Answer::Seed(self.seed(log_id.index, seed.step, batch)?)));
+                }
+                let known = units.len();
+                units.extend(applied.answer.units().cloned());
+                if units.len() > known {
+                    // The cluster follows the stream again or was promoted, so a staged seed is abandoned.
+                    self.discard_seed(batch);
                 }
                 Ok(Some(applied.answer))
             }
@@ -142,8 +176,14 @@ impl Applier {
         History {
             engine: self.engine.clone(),
             generation: self.generation.clone(),
+            annex: self.annex.clone(),
         }
     }
+}
+
+/// Returns the present timeline if the mesh has a topology and this cluster is active.
+fn active_timeline(state: &State) -> Option<TimelineId> {
+    (state.mesh.topology().is_some() && state.role() == Role::Active).then(|| state.mesh.position().timeline)
 }
 
 /// Removes all rows of a generation.

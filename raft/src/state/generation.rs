@@ -1,7 +1,9 @@
 //! A generation of rows, and the progress of pruning its history.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use statemachine::Revision;
 
 /// A generation of rows. Its rows are kept while a reference to it exists.
@@ -11,6 +13,42 @@ pub(crate) struct Generation(pub u32, pub Pruned);
 impl Generation {
     pub(crate) fn new(number: u32) -> Self {
         Self(number, Pruned::default())
+    }
+}
+
+/// Allocates generations, and tracks those whose rows are to be removed.
+pub(crate) struct Generations {
+    last: AtomicU32,
+    retired: Mutex<Vec<(u32, Weak<Generation>)>>,
+}
+
+impl Generations {
+    /// `last` is the highest number in use.
+    pub(crate) fn after(last: u32) -> Self {
+        Self {
+            last: AtomicU32::new(last),
+            retired: Mutex::default(),
+        }
+    }
+
+    /// Returns an unused generation. Its rows are removed after its last reference is dropped.
+    pub(crate) fn allocate(&self) -> Arc<Generation> {
+        let number = self.last.fetch_add(1, Ordering::Relaxed).wrapping_add(1);
+        let generation = Arc::new(Generation::new(number));
+        self.retire(&generation);
+        generation
+    }
+
+    /// Notes that a generation's rows are to be removed once no reader holds it.
+    pub(crate) fn retire(&self, generation: &Arc<Generation>) {
+        self.retired.lock().push((generation.0, Arc::downgrade(generation)));
+    }
+
+    /// Takes the numbers of the retired generations that no reader holds any more.
+    pub(crate) fn take_unused(&self) -> Vec<u32> {
+        let mut retired = self.retired.lock();
+        let unused = retired.extract_if(.., |(_, holders)| holders.strong_count() == 0);
+        unused.map(|(number, _)| number).collect()
     }
 }
 

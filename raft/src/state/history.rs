@@ -1,28 +1,113 @@
 //! Reads of history rows.
 
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use statemachine::cluster::{audit_hash, audit_key};
 use statemachine::record::Kind;
 use statemachine::rows::{history_key, index_key, index_revision};
-use statemachine::{Hash, Record, Recorded, Revision};
+use statemachine::{Hash, Recent, Record, Recorded, Revision};
 
-use crate::engine::{Engine, EngineError, KeyRange, Table};
+use crate::engine::{Engine, EngineError, KeyRange, Row, Table};
+use crate::state::annex::Annex;
 use crate::state::generation::Generation;
 use crate::state::load::each;
 use crate::state::rows::{full_key, value};
+
+/// Rows read in one call to the engine by reads that are limited in bytes.
+const SCAN_ROWS: usize = 32;
+
+/// A unit of history that has not been decoded.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct RawUnit {
+    /// The unit's revision.
+    pub revision: Revision,
+    /// The audit chain's hash after the unit.
+    pub chain: Hash,
+    /// The state's digest after the unit.
+    pub digest: Hash,
+    /// The unit's canonical bytes.
+    pub bytes: Bytes,
+}
+
+impl RawUnit {
+    /// Splits a row that [`Recorded::encode`] wrote.
+    fn of((key, row): &Row) -> Option<Self> {
+        let (chain, rest) = row.split_first_chunk()?;
+        let (digest, unit) = rest.split_first_chunk()?;
+        Some(Self {
+            revision: index_revision(key)?,
+            chain: Hash(*chain),
+            digest: Hash(*digest),
+            bytes: row.slice_ref(unit),
+        })
+    }
+}
 
 /// The history of one generation.
 #[derive(Clone)]
 pub(crate) struct History {
     pub engine: Arc<dyn Engine>,
     pub generation: Arc<Generation>,
+    pub annex: Arc<Annex>,
 }
 
 impl History {
-    fn key(&self, key: &[u8]) -> Vec<u8> {
+    pub(super) fn key(&self, key: &[u8]) -> Vec<u8> {
         full_key(self.generation.0, key)
+    }
+
+    /// Returns the first rows of a range with checked values, within both limits. The first row may exceed `bytes_max`.
+    pub(super) fn page(&self, range: KeyRange, rows_max: usize, bytes_max: usize) -> Result<Vec<Row>, EngineError> {
+        let KeyRange { table, mut from, to } = range;
+        let (mut page, mut bytes) = (Vec::<Row>::new(), 0);
+        while page.len() < rows_max && from < to {
+            let rows = self
+                .engine
+                .scan(table, &from, &to, SCAN_ROWS.min(rows_max - page.len()))?;
+            let is_last = rows.len() < SCAN_ROWS;
+            for (key, sealed) in rows {
+                bytes += sealed.len();
+                if bytes > bytes_max && !page.is_empty() {
+                    return Ok(page);
+                }
+                let row = value(table, &key, &sealed)?;
+                page.push((key, row));
+            }
+            match page.last() {
+                Some((key, _)) if !is_last => from = [&key[..], &[0]].concat(),
+                Some(_) | None => break,
+            }
+        }
+        Ok(page)
+    }
+
+    /// Returns the first units of a range without decoding them. The limits are those of [`History::page`].
+    pub(super) fn raw_units(
+        &self,
+        revisions: RangeInclusive<Revision>,
+        units_max: usize,
+        bytes_max: usize,
+    ) -> Result<Vec<RawUnit>, EngineError> {
+        let range = KeyRange {
+            table: Table::History,
+            from: self.key(&history_key(*revisions.start())),
+            to: self.key(&history_key(revisions.end().next())),
+        };
+        let short = || EngineError::corrupt("table history", "a row is too short");
+        let rows = self.page(range, units_max, bytes_max)?;
+        rows.iter().map(|row| RawUnit::of(row).ok_or_else(short)).collect()
+    }
+
+    /// Returns chain and digest after a revision, if its row exists.
+    pub(super) fn hashes(&self, revision: Revision) -> Result<Option<Recent>, EngineError> {
+        let unit = self.raw_units(revision..=revision, 1, 0)?.pop();
+        Ok(unit.map(|RawUnit { chain, digest, .. }| Recent {
+            revision,
+            chain,
+            digest,
+        }))
     }
 
     /// All of one revision, if its row is there.
@@ -168,7 +253,7 @@ fn change_of<'a>(unit: &'a Recorded, kind: Kind, id: &str) -> Option<&'a statema
     changes.find(|change| change.key().is_some_and(|(k, i)| k == kind && i == id))
 }
 
-fn decode(revision: Revision, bytes: &[u8]) -> Result<Arc<Recorded>, EngineError> {
+pub(super) fn decode(revision: Revision, bytes: &[u8]) -> Result<Arc<Recorded>, EngineError> {
     let place = || format!("table history, revision {revision}");
     let recorded = Recorded::decode(bytes).map_err(|error| EngineError::undecodable(place(), &error))?;
     if recorded.unit.position.revision != revision {

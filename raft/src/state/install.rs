@@ -9,12 +9,13 @@ use statemachine::State;
 
 use crate::engine::checksum::seal;
 use crate::engine::{Batch, Durability, EngineError, Table};
+use crate::state::annex::{Annex, put_staging};
 use crate::state::apply::Applier;
 use crate::state::generation::Generation;
 use crate::state::load;
 use crate::state::rows::{CURRENT, Current, full_key};
 use crate::state::shared::Shared;
-use crate::state::snapshot::{Outgoing, decode_chunk, table_of};
+use crate::state::snapshot::{Outgoing, STAGED, decode_chunk, table_of};
 use crate::types::{LogId, SnapshotMeta, StoredMembership};
 
 /// Shows how much of a snapshot has arrived, for as long as it exists.
@@ -44,6 +45,8 @@ pub(crate) struct Stage {
     shared: Arc<Shared>,
     current: Current,
     generation: Arc<Generation>,
+    /// The generation for the rows of a staged seed, once one of them has arrived.
+    staging: Option<Arc<Generation>>,
     chunks: u64,
     arriving: Arriving,
 }
@@ -52,6 +55,8 @@ pub(crate) struct Stage {
 pub(crate) struct Staged {
     current: Current,
     generation: Arc<Generation>,
+    staging: Option<Arc<Generation>>,
+    annex: Annex,
     state: State,
     membership: StoredMembership,
     _arriving: Arriving,
@@ -82,12 +87,13 @@ pub(crate) enum StageError {
 impl Stage {
     /// Begins a new generation. `current` is the sender's.
     pub(crate) fn begin(shared: Arc<Shared>, current: Current) -> Self {
-        let generation = shared.new_generation();
+        let generation = shared.generations.allocate();
         Self {
             arriving: Arriving::begin(shared.clone()),
             shared,
             current,
             generation,
+            staging: None,
             chunks: 0,
         }
     }
@@ -103,10 +109,14 @@ impl Stage {
         let damaged = |detail| StageError::Refused(format!("chunk {number} is damaged: {detail}"));
         let mut batch = Batch::new();
         for row in decode_chunk(chunk).map_err(damaged)? {
-            let Some(table) = table_of(row.table) else {
+            let Some(table) = table_of(row.table & !STAGED) else {
                 return Err(damaged(format!("table {} is not known to this release", row.table)));
             };
-            batch.put(table, full_key(self.generation.0, &row.key), seal(row.value.into()));
+            let generation = match row.table & STAGED {
+                0 => self.generation.0,
+                _ => self.staging.get_or_insert_with(|| self.shared.generations.allocate()).0,
+            };
+            batch.put(table, full_key(generation, &row.key), seal(row.value.into()));
         }
         self.shared.engine.write(batch, Durability::Unlogged)?;
         self.arriving.add(chunk.len());
@@ -127,12 +137,18 @@ impl Stage {
         current.installed = current.applied;
         let membership = current.membership.clone();
         let membership = StoredMembership::try_from(membership).map_err(StageError::Refused)?;
-        let state = load::generation(&*self.shared.engine, &current).map_err(|error| match error {
+        let refused = |error: EngineError| match error {
             // A level that this program cannot follow: sending it again does not help.
             EngineError::Io { .. } | EngineError::Foreign { .. } => StageError::Engine(error),
             EngineError::Corrupt { .. } => StageError::Refused(error.to_string()),
-        })?;
+        };
+        let state = load::generation(&*self.shared.engine, &current).map_err(refused)?;
+        let annex = Annex::read(&*self.shared.engine, current.generation).map_err(refused)?;
+        // A seeding that has just begun has no rows yet.
+        let staging = || self.staging.unwrap_or_else(|| self.shared.generations.allocate());
         Ok(Staged {
+            staging: annex.seeding.is_some().then(staging),
+            annex,
             current,
             generation: self.generation,
             state,
@@ -166,6 +182,8 @@ pub(crate) fn switch(shared: &Shared, staged: Staged) -> Result<(), EngineError>
     let Staged {
         current,
         generation,
+        staging,
+        annex,
         state,
         membership,
         _arriving,
@@ -173,12 +191,17 @@ pub(crate) fn switch(shared: &Shared, staged: Staged) -> Result<(), EngineError>
     let last = current.applied.map(LogId::from);
     let mut batch = Batch::new();
     batch.put(Table::StateMeta, CURRENT, current.encode());
+    put_staging(&mut batch, staging.as_deref());
     shared.engine.write(batch, Durability::Unlogged)?;
     // Rows and the row that makes them current reach the disk at one point.
     shared.engine.flush()?;
 
     let mut applier = shared.applier.lock();
     let old = std::mem::replace(&mut applier.generation, generation);
+    if let Some(replaced) = std::mem::replace(&mut applier.staging, staging) {
+        shared.generations.retire(&replaced);
+    }
+    applier.annex = Arc::new(annex);
     applier.state = state;
     applier.applied = last;
     applier.installed = last;
@@ -186,7 +209,7 @@ pub(crate) fn switch(shared: &Shared, staged: Staged) -> Result<(), EngineError>
     applier.unflushed_bytes = 0;
     publish(&applier);
     drop(applier);
-    shared.retire(&old);
+    shared.generations.retire(&old);
     shared.durable_upto(last);
     shared.snapshot_made();
     Ok(())

@@ -1,9 +1,12 @@
 //! Opens the state store: reads the current generation, checks it, forgets all others.
 
+use std::collections::BTreeSet;
+
 use statemachine::rows::{Table as StateTable, history_key};
 use statemachine::{Loader, RECENT_MAX, Revision, State};
 
 use crate::engine::{Batch, Durability, Engine, EngineError, KeyRange, Table};
+use crate::state::annex::read_staging;
 use crate::state::rows::{CURRENT, Current, TABLES, bare_key, full_key, generation_range, value};
 
 /// Rows read in one call to the engine.
@@ -25,7 +28,8 @@ pub(crate) fn open(engine: &dyn Engine) -> Result<(Current, State), EngineError>
             current
         }
     };
-    forget_others(engine, current.generation)?;
+    let kept = [current.generation].into_iter().chain(read_staging(engine)?);
+    forget_others(engine, &kept.collect())?;
     let state = generation(engine, &current)?;
     Ok((current, state))
 }
@@ -146,10 +150,12 @@ pub(crate) fn each(
 }
 
 /// Removes rows that a crash, or an interrupted snapshot, left in other generations.
-fn forget_others(engine: &dyn Engine, generation: u32) -> Result<(), EngineError> {
+fn forget_others(engine: &dyn Engine, kept: &BTreeSet<u32>) -> Result<(), EngineError> {
     for table in TABLES {
-        let kept = generation_range(table, generation);
-        for (from, to) in [(Vec::new(), kept.from), (kept.to, vec![0xff; 5])] {
+        let kept = kept.iter().map(|generation| generation_range(table, *generation));
+        let starts = [Vec::new()].into_iter().chain(kept.clone().map(|range| range.to));
+        let ends = kept.map(|range| range.from).chain([vec![0xff; 5]]);
+        for (from, to) in starts.zip(ends).filter(|(from, to)| from < to) {
             // A tombstone where there is nothing would only slow reads down.
             if !engine.scan(table, &from, &to, 1)?.is_empty() {
                 engine.delete_range(table, &from, &to)?;

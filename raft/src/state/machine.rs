@@ -1,7 +1,7 @@
 //! openraft's view of the state.
 
 use std::io;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use futures::{Stream, StreamExt};
@@ -14,13 +14,14 @@ use crate::engine::{Engine, EngineError};
 use crate::env::Clock;
 use crate::log::store::Synced;
 use crate::runtime::blocking::Threads;
+use crate::state::annex::{Annex, read_staging};
 use crate::state::apply::{Applier, Item};
-use crate::state::generation::Generation;
+use crate::state::generation::{Generation, Generations};
 use crate::state::history::History;
 use crate::state::install::{stage_outgoing, switch};
 use crate::state::publish::Publisher;
 use crate::state::shared::Shared;
-use crate::state::snapshot::export;
+use crate::state::snapshot::{Scope, export};
 use crate::state::snapshot_data::{Builder, Content, SnapshotData, StateSnapshot};
 use crate::state::{Limits, load};
 use crate::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig};
@@ -48,7 +49,11 @@ impl StateMachine {
             .map_err(|e| EngineError::corrupt("table state_meta, row current", e))?;
         let applied = current.applied.map(LogId::from);
         let generation = Arc::new(Generation::new(current.generation));
+        let annex = Arc::new(Annex::read(&*engine, current.generation)?);
+        let staging = read_staging(&*engine)?;
+        let generations = Arc::new(Generations::after(current.generation.max(staging.unwrap_or(0))));
         let history = History {
+            annex: annex.clone(),
             engine: engine.clone(),
             generation: generation.clone(),
         };
@@ -61,6 +66,11 @@ impl StateMachine {
             installed: current.installed.map(LogId::from),
             membership,
             generation,
+            generations: generations.clone(),
+            annex,
+            staging: staging.map(|number| Arc::new(Generation::new(number))),
+            replaced: Vec::new(),
+            safeguards: Arc::default(),
             unflushed_bytes: 0,
             flushed_at: clock.monotonic(),
             #[cfg(feature = "simulation")]
@@ -75,13 +85,12 @@ impl StateMachine {
             publisher,
             log: OnceLock::new(),
             applier: Mutex::new(applier),
-            retired: Mutex::default(),
             durable: Mutex::new(applied),
             flushing: AtomicBool::new(false),
             has_snapshot: AtomicBool::new(applied.is_some()),
             rebuilds: Arc::default(),
             arriving: Mutex::default(),
-            generations: AtomicU32::new(current.generation),
+            generations,
         };
         Ok(Self {
             shared: Arc::new(shared),
@@ -187,15 +196,20 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let meta = self.shared.meta();
         // From here on its receiver needs what follows.
         let hold = self.shared.rebuilds.begin(meta.last_log_id.map_or(0, |id| id.index));
-        let (current, floor) = {
+        let (current, scope) = {
             let applier = self.shared.applier.lock();
-            (applier.current(), applier.state.mesh.floor())
+            let scope = Scope {
+                generation: applier.generation.0,
+                floor: applier.state.mesh.floor(),
+                staging: applier.staging.as_ref().map(|staging| staging.0),
+            };
+            (applier.current(), scope)
         };
         let limits = &self.shared.limits;
         let outgoing = export(
             self.shared.engine.clone(),
             current,
-            floor,
+            scope,
             hold,
             (limits.chunk_bytes, self.shared.threads),
         )

@@ -12,6 +12,7 @@ use statemachine::{Recorded, Revision};
 
 use crate::engine::{Batch, Durability, Engine, EngineError, Table};
 use crate::runtime::blocking::Threads;
+use crate::state::annex;
 use crate::state::generation::Generation;
 use crate::state::rows::{bare_key, full_key, value};
 use crate::state::shared::Shared;
@@ -102,6 +103,7 @@ fn prune(engine: &dyn Engine, generation: &Generation, floor: Revision) -> Resul
 /// Whether a snapshot carries a row: what is below the floor may be on the way out, and is not sent.
 pub(crate) fn is_kept(table: Table, key: &bytes::Bytes, floor: Revision) -> bool {
     match table {
+        Table::Index if annex::owns(&bare_key(key)) => true,
         Table::History | Table::Index => index_revision(&bare_key(key)).is_none_or(|revision| revision >= floor),
         Table::Records | Table::Cluster | Table::Log | Table::LogMeta | Table::StateMeta => true,
     }

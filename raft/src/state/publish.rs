@@ -1,6 +1,7 @@
 //! How what was applied reaches readers: one view and one broadcast per batch.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use arc_swap::ArcSwap;
 use statemachine::{Recorded, State};
@@ -18,11 +19,17 @@ pub(crate) struct Publisher {
     applied: Arc<watch::Sender<Option<u64>>>,
     units: broadcast::Sender<Arc<Recorded>>,
     traces: Traces,
+    seeded_at: watch::Sender<u64>,
+    /// Signals every change that can affect the right to serve: role, timeline, voters, lease and `cleared`.
+    pub gate_changes: watch::Sender<()>,
+    /// See [`MeshLease::set_cleared`](crate::MeshLease::set_cleared).
+    cleared: Arc<AtomicBool>,
 }
 
 impl Publisher {
     pub(crate) fn new(state: State, applied: Option<LogId>, history: History, capacity: usize) -> Self {
         let applied_index = applied.map(|id| id.index);
+        let seeded_at = watch::Sender::new(history.annex.seeded_at);
         let published = Published {
             state,
             applied_index,
@@ -33,22 +40,51 @@ impl Publisher {
             applied: Arc::new(watch::Sender::new(applied_index)),
             units: broadcast::Sender::new(capacity.max(1)),
             traces: Traces::default(),
+            seeded_at,
+            gate_changes: watch::Sender::new(()),
+            cleared: Arc::default(),
         }
     }
 
     /// Publishes the state after a batch, then what happened in it.
     pub(crate) fn publish(&self, state: State, applied: Option<LogId>, history: History, units: Vec<Arc<Recorded>>) {
         let applied_index = applied.map(|id| id.index);
+        let seeded_at = history.annex.seeded_at;
+        let affects_gate = gate_inputs(&self.view.load().state) != gate_inputs(&state);
         self.view.store(Arc::new(Published {
             state,
             applied_index,
             history,
         }));
+        self.seeded_at
+            .send_if_modified(|known| std::mem::replace(known, seeded_at) != seeded_at);
+        if affects_gate {
+            self.gate_changes.send_replace(());
+        }
         self.applied.send_replace(applied_index);
         for unit in units {
             // Nobody may be listening.
             self.units.send(unit).ok();
         }
+    }
+
+    /// Wakes the watchers of the applied index during a long entry. The service manager's watchdog is fed from them.
+    pub(crate) fn report_progress(&self) {
+        self.applied.send_modify(|_| ());
+    }
+
+    pub(crate) fn set_cleared(&self) {
+        if !self.cleared.swap(true, Ordering::SeqCst) {
+            self.gate_changes.send_replace(());
+        }
+    }
+
+    pub(crate) fn is_cleared(&self) -> bool {
+        self.cleared.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn seeded_at(&self) -> watch::Receiver<u64> {
+        self.seeded_at.subscribe()
     }
 
     pub(crate) fn view(&self) -> View {
@@ -70,4 +106,10 @@ impl Publisher {
     pub(crate) fn units(&self) -> broadcast::Receiver<Arc<Recorded>> {
         self.units.subscribe()
     }
+}
+
+/// Returns the parts of the state that the right to serve depends on.
+fn gate_inputs(state: &State) -> impl PartialEq + use<> {
+    let voters = state.mesh.topology().map(|topology| topology.voters.version);
+    (state.role(), state.mesh.position().timeline, voters)
 }

@@ -1,8 +1,8 @@
 //! The open state store: its generations of rows, and flushing.
 
 use std::io;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 
@@ -12,7 +12,7 @@ use crate::log::store::Synced;
 use crate::runtime::blocking::Threads;
 use crate::state::Limits;
 use crate::state::apply::{Applier, remove_generation};
-use crate::state::generation::Generation;
+use crate::state::generation::Generations;
 use crate::state::publish::Publisher;
 use crate::state::rebuild::Rebuilds;
 use crate::types::LogId;
@@ -28,8 +28,6 @@ pub(crate) struct Shared {
     pub(super) log: OnceLock<Synced>,
     /// Held while entries are applied and written: never lock it where waiting matters.
     pub applier: Mutex<Applier>,
-    /// Generations that are not current, but may still be read or written.
-    pub retired: Mutex<Vec<(u32, Weak<Generation>)>>,
     /// The last entry whose effects are flushed.
     pub(super) durable: Mutex<Option<LogId>>,
     pub(super) flushing: AtomicBool,
@@ -39,34 +37,13 @@ pub(crate) struct Shared {
     pub rebuilds: Arc<Rebuilds>,
     /// Bytes of the snapshot that arrives here at the moment.
     pub arriving: Mutex<Option<u64>>,
-    pub(super) generations: AtomicU32,
+    pub(super) generations: Arc<Generations>,
 }
 
 impl Shared {
-    /// A generation that nothing uses yet.
-    pub(crate) fn new_generation(&self) -> Arc<Generation> {
-        let number = self.generations.fetch_add(1, Ordering::Relaxed).wrapping_add(1);
-        let generation = Arc::new(Generation::new(number));
-        // Should the snapshot never be finished, its rows go with the other unused ones.
-        self.retire(&generation);
-        generation
-    }
-
-    /// Notes that a generation's rows are to be removed once no reader holds it.
-    pub(crate) fn retire(&self, generation: &Arc<Generation>) {
-        self.retired.lock().push((generation.0, Arc::downgrade(generation)));
-    }
-
     /// Removes the rows of generations that no reader holds any more.
     pub(crate) fn forget_retired(&self) -> Result<(), EngineError> {
-        let gone: Vec<u32> = {
-            let mut retired = self.retired.lock();
-            let (gone, held): (Vec<_>, Vec<_>) =
-                retired.drain(..).partition(|(_, holders)| holders.strong_count() == 0);
-            *retired = held;
-            gone.into_iter().map(|(generation, _)| generation).collect()
-        };
-        for generation in gone {
+        for generation in self.generations.take_unused() {
             remove_generation(&*self.engine, generation)?;
         }
         Ok(())

@@ -14,7 +14,7 @@ use statemachine::codec::{self, Format};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::engine::checksum::{seal, unseal};
-use crate::engine::{Engine, EngineError, Table, Visit};
+use crate::engine::{Engine, EngineError, KeyRange, Table, Visit};
 use crate::runtime::blocking::Threads;
 use crate::state::prune::is_kept;
 use crate::state::rebuild::Hold;
@@ -22,6 +22,38 @@ use crate::state::rows::{Current, TABLES, bare_key, generation_range, value};
 
 /// Chunks that wait for the network.
 const CHUNKS_READY: usize = 4;
+
+/// Flag in the table number of a row that belongs to a staged seed.
+pub(crate) const STAGED: u8 = 0x80;
+
+/// The rows that a snapshot carries.
+#[derive(Clone, Copy)]
+pub(crate) struct Scope {
+    /// The current generation.
+    pub generation: u32,
+    /// History of the current generation below this revision is left out.
+    pub floor: Revision,
+    /// The generation of a staged seed.
+    pub staging: Option<u32>,
+}
+
+impl Scope {
+    fn ranges(self) -> Vec<KeyRange> {
+        let generations = [self.generation].into_iter().chain(self.staging);
+        let ranges = generations.flat_map(|generation| TABLES.map(|table| generation_range(table, generation)));
+        ranges.collect()
+    }
+
+    /// Returns the table number under which a row is sent, or `None` if the row is left out.
+    fn number(self, table: Table, key: &Bytes) -> Option<u8> {
+        let number = table_number(table)?;
+        if key.starts_with(&self.generation.to_be_bytes()) {
+            is_kept(table, key, self.floor).then_some(number)
+        } else {
+            Some(number | STAGED)
+        }
+    }
+}
 
 /// A snapshot being read.
 pub(crate) struct Outgoing {
@@ -93,15 +125,14 @@ pub(crate) fn decode_chunk(chunk: &Bytes) -> Result<Vec<ChunkRow>, String> {
     codec::decode(Format::Snapshot, &unseal(chunk)?).map_err(|e| e.to_string())
 }
 
-/// Begins reading the rows of `current`, which must not change before this returns; history from `floor` on.
+/// Begins reading the rows of `current`, which must not change before this returns.
 pub(crate) async fn export(
     engine: Arc<dyn Engine>,
     current: Current,
-    floor: Revision,
+    scope: Scope,
     hold: Hold,
     (chunk_bytes, threads): (usize, Threads),
 ) -> io::Result<Outgoing> {
-    let generation = current.generation;
     let total = Arc::new(AtomicU64::new(0));
     match threads {
         Threads::Own => {
@@ -109,9 +140,9 @@ pub(crate) async fn export(
             let (pinned, is_pinned) = oneshot::channel();
             let counted = total.clone();
             tokio::task::spawn_blocking(move || {
-                counted.store(size(&*engine, generation), Ordering::Relaxed);
+                counted.store(size(&*engine, scope), Ordering::Relaxed);
                 let mut pinned = Some(pinned);
-                read(&*engine, (generation, floor), chunk_bytes, &mut |event| match event {
+                read(&*engine, scope, chunk_bytes, &mut |event| match event {
                     Event::Pinned => {
                         pinned.take().map(|pinned| pinned.send(()));
                         true
@@ -132,7 +163,7 @@ pub(crate) async fn export(
         }
         Threads::Inline => {
             let mut all = Vec::new();
-            read(&*engine, (generation, floor), chunk_bytes, &mut |event| {
+            read(&*engine, scope, chunk_bytes, &mut |event| {
                 if let Event::Piece(piece) = event {
                     all.push(piece);
                 }
@@ -146,16 +177,15 @@ pub(crate) async fn export(
                 current,
                 chunks,
                 hold,
-                total_bytes: size(&*engine, generation),
+                total_bytes: size(&*engine, scope),
             })
         }
     }
 }
 
-/// Bytes of the rows of a generation, roughly.
-fn size(engine: &dyn Engine, generation: u32) -> u64 {
-    let ranges = TABLES.map(|table| generation_range(table, generation));
-    ranges.iter().map(|range| engine.size(range)).sum()
+/// Estimates the bytes of a snapshot.
+fn size(engine: &dyn Engine, scope: Scope) -> u64 {
+    scope.ranges().iter().map(|range| engine.size(range)).sum()
 }
 
 enum Event {
@@ -164,13 +194,8 @@ enum Event {
 }
 
 /// Reads a generation; `sink` says whether it wants more.
-fn read(
-    engine: &dyn Engine,
-    (generation, floor): (u32, Revision),
-    chunk_bytes: usize,
-    sink: &mut dyn FnMut(Event) -> bool,
-) {
-    let ranges = TABLES.map(|table| generation_range(table, generation));
+fn read(engine: &dyn Engine, scope: Scope, chunk_bytes: usize, sink: &mut dyn FnMut(Event) -> bool) {
+    let ranges = scope.ranges();
     let mut rows = Vec::new();
     let mut bytes = 0;
     let mut failed = None;
@@ -183,7 +208,7 @@ fn read(
             }
             Visit::Row(table, row) => (table, row),
         };
-        let Some(number) = table_number(table).filter(|_| is_kept(table, &key, floor)) else {
+        let Some(number) = scope.number(table, &key) else {
             return ControlFlow::Continue(());
         };
         match value(table, &key, &sealed) {

@@ -1,5 +1,7 @@
 //! What a reader sees: the state at one point of the log, and the history up to it.
 
+mod replica;
+
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -9,6 +11,8 @@ use statemachine::{Position, Record, Recorded, Revision, State};
 use crate::engine::EngineError;
 use crate::error::Error;
 use crate::state::history::History;
+
+pub use self::replica::TrailEntry;
 
 /// The state after some log entry, and the history that led to it. Cheap to clone; never changes.
 ///

@@ -11,6 +11,7 @@ mod levels;
 mod liveness;
 mod recovery;
 mod refusals;
+mod regions;
 mod snapshots;
 mod storage;
 mod world;

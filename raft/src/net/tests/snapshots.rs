@@ -11,7 +11,7 @@ use crate::net::NetError;
 use crate::net::message::{Lane, Message};
 use crate::state::rebuild::Rebuilds;
 use crate::state::rows::{CURRENT, Current};
-use crate::state::snapshot::export;
+use crate::state::snapshot::{Scope, export};
 use crate::testing::{Disks, config, identity};
 use crate::types::VoteRow;
 use crate::{Boot, Endpoint, Handle, Threads};
@@ -39,7 +39,12 @@ impl Snapshot {
         let row = engine.get(Table::StateMeta, CURRENT).unwrap().unwrap();
         let current = Current::decode(&row).unwrap();
         let hold = Arc::new(Rebuilds::default()).begin(0);
-        let mut outgoing = export(engine, current.clone(), Revision(1), hold, (300, Threads::Own))
+        let scope = Scope {
+            generation: current.generation,
+            floor: Revision(1),
+            staging: None,
+        };
+        let mut outgoing = export(engine, current.clone(), scope, hold, (300, Threads::Own))
             .await
             .unwrap();
         let mut chunks = Vec::new();
