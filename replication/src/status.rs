@@ -1,0 +1,297 @@
+//! Builds `ReplicationStatus`: one row per cluster, and the operator's next command.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use proto::v1::{self, replication_status::Cluster as Row};
+use raft::View;
+use statemachine::cluster::FenceCause;
+use statemachine::{ClusterId, MeshState, Role, Term};
+
+use crate::context::Context;
+use crate::failover;
+use crate::stream::{CONTACT_TIMEOUT, Interruption, Lag, LinkState, Stream};
+
+/// Silence of the active cluster after which status suggests an emergency promotion. Longer than an election.
+const SILENCE: Duration = Duration::from_secs(5);
+
+struct Builder<'a> {
+    ctx: &'a Context,
+    stream: &'a Stream,
+    view: &'a View,
+    failover: &'a failover::Status,
+    active: Option<ClusterId>,
+}
+
+pub(crate) fn build(ctx: &Context, stream: &Stream, failover: failover::Status) -> v1::ReplicationStatus {
+    let view = ctx.raft.view();
+    let mesh = &view.state().mesh;
+    let mut ids: BTreeSet<_> = mesh.clusters_after(None).map(|cluster| cluster.id.clone()).collect();
+    ids.extend(stream.refusals().into_keys().chain([ctx.own().clone()]));
+    let (term, active) = newest_active(&view, stream, &ids);
+    let builder = Builder {
+        ctx,
+        stream,
+        view: &view,
+        failover: &failover,
+        active,
+    };
+    let (clusters, interruptions): (Vec<_>, Vec<_>) = ids.iter().map(|id| builder.row(id)).unzip();
+    let has_lease = mesh
+        .topology()
+        .is_some_and(|topology| topology.voters.sets().all(|set| !set.is_empty()));
+    let entries = mesh
+        .version_vector()
+        .map(|(cluster, epoch, sequence)| v1::cluster_version_vector::Entry {
+            cluster: cluster.to_string(),
+            epoch: epoch.0,
+            sequence,
+        });
+    v1::ReplicationStatus {
+        next: builder.next(&clusters, &interruptions).unwrap_or_default(),
+        active: builder.active.map(|id| id.to_string()).unwrap_or_default(),
+        epoch: term.epoch.0,
+        turn: term.turn,
+        mesh: ctx.raft.identity().mesh.to_string(),
+        answered_by: ctx.own().to_string(),
+        fencing: if has_lease { "lease" } else { "manual" }.to_owned(),
+        fencing_note: failover.fencing_note,
+        witness: failover.witness,
+        failover: running_failover(mesh),
+        version_vector: Some(v1::ClusterVersionVector {
+            entries: entries.collect(),
+        }),
+        clusters,
+    }
+}
+
+/// Returns the newest known term and its active cluster, from this cluster's history, its fence, and others' reports.
+fn newest_active(view: &View, stream: &Stream, ids: &BTreeSet<ClusterId>) -> (Term, Option<ClusterId>) {
+    let state = view.state();
+    let is_fenced = |id: &ClusterId| state.role() == Role::Fenced && Some(id) == state.cluster.cluster();
+    let recorded = (
+        state.mesh.term(),
+        state.mesh.active_cluster().filter(|id| !is_fenced(id)),
+    );
+    let fenced_by = state.cluster.fence().and_then(|fence| match &fence.cause {
+        FenceCause::Superseded { by } => Some((fence.term, Some(by))),
+        FenceCause::Recovered => None,
+    });
+    let reported = ids.iter().filter_map(|id| {
+        let (seen, _) = stream.observation(id)?;
+        (seen.role == Role::Active).then_some((seen.term, Some(id)))
+    });
+    let (term, active) = reported.chain(fenced_by).fold(recorded, Ord::max);
+    (term, active.cloned())
+}
+
+fn running_failover(mesh: &MeshState) -> Option<v1::Failover> {
+    let failover = mesh.failover()?;
+    let operation = mesh.operation(&failover.operation);
+    Some(v1::Failover {
+        operation: failover.operation.to_string(),
+        from: failover.from.to_string(),
+        to: failover.to.to_string(),
+        step: failover.step.word().to_owned(),
+        since: operation.map(|operation| api_records::time(operation.meta.created_wall_ms)),
+    })
+}
+
+fn set_lag(row: &mut Row, lag: Lag) {
+    row.lag_revisions = lag.revisions;
+    row.lag_seconds = lag.time.as_millis() as f64 / 1000.0;
+    row.lag_is_bound = lag.is_bound;
+}
+
+impl Builder<'_> {
+    fn mesh(&self) -> &MeshState {
+        &self.view.state().mesh
+    }
+
+    fn is_active(&self) -> bool {
+        self.view.state().role() == Role::Active
+    }
+
+    /// Returns the time since the last message of a cluster.
+    fn silence(&self, id: &ClusterId) -> Option<Duration> {
+        let own = (id == self.ctx.own()).then_some(Duration::ZERO);
+        let probe = self.stream.observation(id).map(|(_, age)| age);
+        let stream = match self.is_active() {
+            true => self.stream.progress(id).map(|progress| progress.age),
+            false => self
+                .stream
+                .upstream()
+                .filter(|tip| tip.cluster == *id)
+                .map(|tip| tip.age),
+        };
+        [own, probe, stream]
+            .into_iter()
+            .flatten()
+            .filter(|age| *age < Duration::MAX)
+            .min()
+    }
+
+    fn role(&self, id: &ClusterId) -> Option<Role> {
+        if id == self.ctx.own() {
+            return Some(self.view.state().role());
+        }
+        let seen = self.stream.observation(id).filter(|(_, age)| *age <= CONTACT_TIMEOUT);
+        let streams = || self.stream.progress(id).is_some_and(|progress| progress.digest_equal);
+        match seen.map(|(seen, _)| seen.role) {
+            Some(Role::Fenced) => Some(Role::Fenced),
+            _ if self.active.as_ref() == Some(id) => Some(Role::Active),
+            Some(Role::Passive) => Some(Role::Passive),
+            _ if streams() => Some(Role::Passive),
+            Some(Role::Empty) => Some(Role::Empty),
+            // A cluster that was superseded in an emergency may still take itself for active.
+            _ if self.mesh().previous_active() == Some(id) && self.mesh().term().turn == 0 => None,
+            _ => self
+                .mesh()
+                .enrolled(id)
+                .map(|enrolled| if enrolled.seeded { Role::Passive } else { Role::Empty }),
+        }
+    }
+
+    fn row(&self, id: &ClusterId) -> (Row, Option<Interruption>) {
+        let (is_own, enrolled, silence) = (id == self.ctx.own(), self.mesh().enrolled(id), self.silence(id));
+        let endpoints = match is_own {
+            true => self.ctx.own_endpoints(),
+            false => enrolled
+                .map(|enrolled| enrolled.api_endpoints.clone())
+                .unwrap_or_default(),
+        };
+        let contact_ms = silence.map_or(0, |age| self.ctx.clock.wall_ms().saturating_sub(age.as_millis() as u64));
+        let (can_take_over, why) = self.failover.takeover.get(id).cloned().unwrap_or_default();
+        let transport = self.ctx.transport(id).filter(|_| !is_own);
+        let mut row = Row {
+            id: id.to_string(),
+            region: self
+                .mesh()
+                .cluster(id)
+                .map(|cluster| cluster.spec.region.clone())
+                .unwrap_or_default(),
+            role: self.role(id).map_or("unknown", Role::word).to_owned(),
+            last_contact: Some(api_records::time(contact_ms)),
+            can_take_over,
+            why,
+            transport: transport.map(|transport| transport.to_string()).unwrap_or_default(),
+            endpoints: endpoints.iter().map(|address| format!("https://{address}")).collect(),
+            ..Row::default()
+        };
+        let interruption = if is_own {
+            self.measure_own(&mut row)
+        } else if enrolled.is_none() {
+            row.lag_is_bound = true;
+            "has never connected; start its nodes with `[replication] follow`".clone_into(&mut row.why);
+            self.stream.refusals().remove(id).map(Interruption::Refused)
+        } else if self.is_active() {
+            self.measure_follower(id, &mut row)
+        } else {
+            self.measure_other(id, silence, &mut row);
+            None
+        };
+        if let Some(interruption) = &interruption {
+            interruption.link().word().clone_into(&mut row.link);
+            // A passive cluster without a source may still take over in an emergency.
+            row.can_take_over &= is_own;
+            if !row.can_take_over
+                && (interruption.link() != LinkState::Down || enrolled.is_none() || row.why.is_empty())
+            {
+                row.why = interruption.to_string();
+            } else if interruption.link() != LinkState::Down {
+                row.why = format!("{}; {interruption}", row.why);
+            }
+        }
+        (row, interruption)
+    }
+
+    fn measure_own(&self, row: &mut Row) -> Option<Interruption> {
+        (row.revision, row.tails) = (self.view.position().revision.0, self.view.tails().len() as u32);
+        if self.is_active() {
+            return self.stream.refusals().remove(self.ctx.own()).map(Interruption::Refused);
+        }
+        let unknown = Lag {
+            is_bound: true,
+            ..Lag::default()
+        };
+        set_lag(row, self.stream.upstream().map_or(unknown, |upstream| upstream.lag));
+        LinkState::Streaming.word().clone_into(&mut row.link);
+        self.stream.interruption()
+    }
+
+    fn measure_follower(&self, id: &ClusterId, row: &mut Row) -> Option<Interruption> {
+        let progress = self.stream.progress(id)?;
+        (row.revision, row.tails) = (progress.revision.0, progress.tails);
+        set_lag(row, progress.lag);
+        progress.link.word().clone_into(&mut row.link);
+        progress.interruption
+    }
+
+    /// Fills in the row of another cluster as a passive one sees it. Only the active cluster measures others' lag.
+    fn measure_other(&self, id: &ClusterId, silence: Option<Duration>, row: &mut Row) {
+        row.revision = self.stream.observation(id).map_or(0, |(seen, _)| seen.revision.0);
+        row.lag_is_bound = true;
+        if self.active.as_ref() != Some(id) {
+            return;
+        }
+        let head = self
+            .stream
+            .upstream()
+            .filter(|tip| tip.cluster == *id)
+            .map(|tip| tip.head);
+        let own = (self.mesh().active_cluster() == Some(id)).then(|| self.view.position().revision);
+        row.revision = row.revision.max(head.max(own).unwrap_or_default().0);
+        match silence {
+            Some(age) if age <= CONTACT_TIMEOUT => row.lag_is_bound = false,
+            Some(age) => row.why = format!("silent for {} s", age.as_secs()),
+            None => "no contact yet".clone_into(&mut row.why),
+        }
+    }
+
+    /// Returns the most urgent command.
+    fn next(&self, rows: &[Row], interruptions: &[Option<Interruption>]) -> Option<String> {
+        let (own, role) = (self.ctx.own(), self.view.state().role());
+        let status = self.ctx.raft.status();
+        if !status.is_leader() {
+            return (!status.quorum.ok).then(|| format!("mesh status --in-cluster {own}"));
+        }
+        let refusal = interruptions
+            .iter()
+            .flatten()
+            .find_map(|interruption| match interruption {
+                Interruption::Refused(refusal) => Some(refusal.next()),
+                _ => None,
+            });
+        if refusal.is_some() {
+            return refusal;
+        }
+        let is_silent = |id: &ClusterId| self.silence(id).is_none_or(|age| age > SILENCE);
+        let is_lost = self
+            .active
+            .as_ref()
+            .is_none_or(|id| is_silent(id) || self.role(id) == Some(Role::Fenced));
+        if is_lost && role != Role::Empty {
+            return Some(format!("mesh clusters promote {own} --emergency --dry-run"));
+        }
+        if let Some(failover) = self.mesh().failover() {
+            return Some(format!("mesh operations get {}", failover.operation));
+        }
+        if let Some(row) = rows
+            .iter()
+            .find(|row| row.link == LinkState::Down.word() && row.id != own.as_str())
+        {
+            return Some(format!("mesh replication status --in-cluster {}", row.id));
+        }
+        if interruptions.iter().any(Option::is_some) {
+            return Some("mesh replication watch".to_owned());
+        }
+        let imported = self
+            .mesh()
+            .topology()?
+            .imports
+            .iter()
+            .filter(|import| import.finished.is_some());
+        let tails: usize = rows.iter().map(|row| row.tails as usize).sum();
+        (tails > imported.count()).then(|| "mesh replication tail".to_owned())
+    }
+}
