@@ -5,6 +5,8 @@
 //! whose readable form differs from its canonical bytes; a checkpoint whose signature, signer or hash is wrong; and,
 //! against a checkpoint that was exported earlier, a trail that was cut off or rewritten as a whole.
 //!
+//! A checkpoint counts only if a node of the cluster that was active at its revision signed it.
+//!
 //! Only the hashed bytes are proof. The readable form must not contradict them in any value or code, down to the changed
 //! records. Its sentences for people are those of the release that wrote them, and are not verified.
 //!
@@ -14,16 +16,19 @@ mod chain;
 mod export;
 mod shown;
 mod signature;
+mod timelines;
 
 use std::collections::BTreeMap;
 
 use proto::v1::{AuditCheckpoint, AuditRecord, ListAuditCheckpointsRequest, ListAuditRecordsRequest};
+use statemachine::Position;
 use tonic::Code;
 
 use crate::{Client, Error, Result};
 use chain::{Chain, Fault};
 pub use export::{Export, Range, verify_export};
 pub use signature::Signers;
+use timelines::Timelines;
 
 /// Records asked for at once: a page with canonical bytes stays far below the response limit.
 const PAGE: u32 = 200;
@@ -161,6 +166,7 @@ struct Verification {
     mesh: String,
     signers: Option<Signers>,
     chain: Chain,
+    timelines: Timelines,
     /// Checkpoints that the chain has not reached yet, by revision; the flag marks exported ones.
     ahead: BTreeMap<u64, Vec<(AuditCheckpoint, bool)>>,
     report: Counts,
@@ -196,6 +202,7 @@ impl Verification {
             mesh,
             signers,
             chain: Chain::default(),
+            timelines: Timelines::default(),
             ahead,
             report: Counts::default(),
         })
@@ -206,12 +213,13 @@ impl Verification {
         let link = self.chain.extend(record);
         let link = link.map_err(|fault| faulty(record.revision, fault))?;
         self.report.reworded += u64::from(link.is_reworded);
+        self.timelines.learn(&link.unit);
         if first {
             self.report.anchored = record.revision == 1;
-            self.below(record.revision, &record.previous_hash)?;
+            self.below(record.revision, link.unit.parent, &record.previous_hash)?;
         }
         for (checkpoint, exported) in self.ahead.remove(&record.revision).unwrap_or_default() {
-            self.signed(&checkpoint, Some(link.wall_ms))?;
+            self.signed(&checkpoint, Some(link.unit.position), Some(link.unit.stamp.wall_ms))?;
             if checkpoint.hash != link.hash {
                 return Err(broken(record.revision, &mismatch(&checkpoint, exported, &link.hash)));
             }
@@ -221,12 +229,12 @@ impl Verification {
     }
 
     /// Checkpoints below the oldest record: pruned from sight, but the one just before it anchors the chain.
-    fn below(&mut self, first: u64, previous_hash: &str) -> Result<()> {
+    fn below(&mut self, first: u64, parent: Position, previous_hash: &str) -> Result<()> {
         let kept = self.ahead.split_off(&first);
         let below = std::mem::replace(&mut self.ahead, kept);
         for (revision, checkpoints) in below {
             for (checkpoint, exported) in checkpoints {
-                self.signed(&checkpoint, None)?;
+                self.signed(&checkpoint, (revision + 1 == first).then_some(parent), None)?;
                 if revision + 1 == first {
                     if checkpoint.hash != previous_hash {
                         return Err(broken(revision, &mismatch(&checkpoint, exported, previous_hash)));
@@ -241,13 +249,18 @@ impl Verification {
         Ok(())
     }
 
-    fn signed(&self, checkpoint: &AuditCheckpoint, wall_ms: Option<u64>) -> Result<()> {
+    /// Checks a signature. `at` is the signed position, if the trail shows it.
+    fn signed(&mut self, checkpoint: &AuditCheckpoint, at: Option<Position>, wall_ms: Option<u64>) -> Result<()> {
         let Some(signers) = &self.signers else {
             return Ok(());
         };
-        signers
-            .check(checkpoint, wall_ms)
-            .map_err(|what| broken(checkpoint.revision, &format!("the checkpoint {what}")))
+        let cluster = signers
+            .signing_cluster(checkpoint, wall_ms)
+            .map_err(|what| broken(checkpoint.revision, &format!("the checkpoint {what}")))?;
+        if let Some(at) = at {
+            self.timelines.record_signer(at, cluster);
+        }
+        Ok(())
     }
 
     fn count(&mut self, checkpoint: AuditCheckpoint, exported: bool) {
@@ -275,6 +288,9 @@ impl Verification {
 
     /// `revision` is the one that the listing claims to show.
     fn finish(self, revision: u64) -> Result<Report> {
+        if let Some((revision, why)) = self.timelines.first_fault() {
+            return Err(broken(revision, &why));
+        }
         let last = self.chain.last_revision();
         if let Some((ahead, _)) = self.ahead.first_key_value() {
             return Err(broken(

@@ -1,13 +1,6 @@
 //! The client: whom it speaks to, as whom, and how one call is carried out.
 
-use std::{
-    path::PathBuf,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
-    time::Duration,
-};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -21,21 +14,24 @@ use secrecy::{ExposeSecret as _, SecretString};
 use tonic::metadata::{Ascii, MetadataValue};
 
 use crate::{
-    Answer, Connect, Consistency, Context, Downgrade, Endpoint, Entropy, Error, Meta, Method, Result, SystemEntropy,
-    TlsConnect, Transport,
-    context::Credential,
+    Answer, Consistency, Context, Downgrade, Endpoint, Entropy, Error, Meta, Method, Result, Transport,
     error::Attempt,
     methods::{self, Asked, Keyed, Rpc},
     pool::Pool,
-    tls::Pem,
+    routing::Directory,
 };
 
 mod attempt;
+mod builder;
 mod call;
 mod outcome;
+mod probe;
 mod route;
+mod scope;
 mod stream;
+mod target;
 
+pub use builder::Builder;
 pub use stream::Stream;
 
 /// Speaks to a mesh. Cheap to clone; clones share connections and what was learnt about the leader.
@@ -44,11 +40,15 @@ pub use stream::Stream;
 /// only the leader will do, and repeats what failed on the way, within its deadline. Mutations carry one idempotency
 /// key through all of it, so that none is applied twice. Changes of the cluster itself (removing a node, handing over
 /// leadership) have no key: once one may have been carried out it is not asked again, and the error says so.
+///
+/// If the mesh has several clusters, the client learns their endpoints and follows the active one. Calls about members,
+/// leadership and alarms stay in the cluster of the first endpoint; [`Client::in_cluster`] chooses another.
 #[derive(Clone)]
 pub struct Client {
     shared: Arc<Shared>,
 }
 
+#[derive(Clone)]
 struct Shared {
     endpoints: Vec<Endpoint>,
     pool: Arc<Pool>,
@@ -62,19 +62,22 @@ struct Shared {
     user_agent: MetadataValue<Ascii>,
     /// The trace that every call is part of.
     traceparent: Option<MetadataValue<Ascii>>,
-    /// The endpoint in `endpoints` that answered last: where a read starts.
-    current: AtomicUsize,
-    /// Where the leader's API was last: where a mutation starts.
-    leader: Mutex<Option<Endpoint>>,
+    directory: Arc<Directory>,
+    /// The only cluster that calls may go to.
+    pinned: Option<String>,
+    recent: Arc<Mutex<target::Recent>>,
+    /// The source and age of the last read from a cluster that is not active.
+    staleness: Arc<Mutex<Option<(String, Duration)>>>,
 }
 
 /// The token, where it comes from a place that may change.
+#[derive(Clone)]
 enum Token {
     None,
     Fixed(MetadataValue<Ascii>),
     File {
         path: PathBuf,
-        last: Mutex<MetadataValue<Ascii>>,
+        last: Arc<Mutex<MetadataValue<Ascii>>>,
     },
 }
 
@@ -93,27 +96,12 @@ pub struct CallOptions {
     pub only: Option<Endpoint>,
     /// Do not repeat what failed. Redirects to the leader are still followed.
     pub once: bool,
-    /// Do not follow a redirect to the leader: answer it as the error that it is.
+    /// Do not follow a redirect to the leader or to the active cluster: return it as an error.
     pub stay: bool,
     /// For changes whose message has no field for it: look at every check, and change nothing.
     pub dry_run: bool,
     /// For changes whose message has no field for it: makes repeating the call safe. Empty for none.
     pub idempotency_key: String,
-}
-
-/// Makes a [`Client`] where a [`Context`] is not enough.
-pub struct Builder {
-    endpoints: Vec<Endpoint>,
-    connector: Arc<dyn Connect>,
-    transport: Transport,
-    credential: Credential,
-    timeout: Duration,
-    connect_timeout: Duration,
-    attempt_timeout: Duration,
-    consistency: Consistency,
-    entropy: Arc<dyn Entropy>,
-    user_agent: String,
-    traceparent: Option<String>,
 }
 
 impl Client {
@@ -132,47 +120,61 @@ impl Client {
         Builder::from_context(context)?.build()
     }
 
-    /// Starts from endpoints and a connector of one's own.
-    pub fn builder(endpoints: Vec<Endpoint>, connector: Arc<dyn Connect>) -> Builder {
-        Builder {
-            endpoints,
-            connector,
-            transport: Transport::Auto,
-            credential: Credential::None,
-            timeout: Self::TIMEOUT,
-            connect_timeout: Duration::from_secs(2),
-            attempt_timeout: Duration::from_secs(4),
-            consistency: Consistency::Default,
-            entropy: Arc::new(SystemEntropy),
-            user_agent: concat!("meshkit-sdk/", env!("CARGO_PKG_VERSION")).to_owned(),
-            traceparent: None,
-        }
-    }
-
     /// The same connections and limits with another token: for a process that speaks for many. What was learnt about
     /// the leader is not shared.
     ///
     /// # Errors
     /// `invalid_argument` where the token holds bytes that no token has.
     pub fn with_token(&self, token: &SecretString) -> Result<Self> {
-        let shared = &self.shared;
+        let shared = Shared {
+            credential: Token::Fixed(bearer(token)?),
+            recent: Arc::new(Mutex::new(self.shared.recent.lock().clone())),
+            ..Shared::clone(&self.shared)
+        };
         Ok(Self {
-            shared: Arc::new(Shared {
-                endpoints: shared.endpoints.clone(),
-                pool: Arc::clone(&shared.pool),
-                transport: shared.transport,
-                credential: Token::Fixed(bearer(token)?),
-                timeout: shared.timeout,
-                connect_timeout: shared.connect_timeout,
-                attempt_timeout: shared.attempt_timeout,
-                consistency: shared.consistency,
-                entropy: Arc::clone(&shared.entropy),
-                user_agent: shared.user_agent.clone(),
-                traceparent: shared.traceparent.clone(),
-                current: AtomicUsize::new(shared.current.load(Ordering::Relaxed)),
-                leader: Mutex::new(shared.leader.lock().clone()),
-            }),
+            shared: Arc::new(shared),
         })
+    }
+
+    /// Returns a client that sends every call to `cluster`, over the same connections.
+    ///
+    /// It does not follow a failover: a call that needs the active cluster fails with `not_active` in any other.
+    /// Calls fail with `not_found` if no node knows the cluster's endpoints.
+    #[must_use]
+    pub fn in_cluster(&self, cluster: &str) -> Self {
+        self.pinned_to(Some(cluster.to_owned()))
+    }
+
+    /// Returns a client that follows failovers again, after [`Client::in_cluster`].
+    #[must_use]
+    pub fn in_any_cluster(&self) -> Self {
+        self.pinned_to(None)
+    }
+
+    fn pinned_to(&self, pinned: Option<String>) -> Self {
+        let shared = Shared {
+            pinned,
+            recent: Arc::default(),
+            ..Shared::clone(&self.shared)
+        };
+        Self {
+            shared: Arc::new(shared),
+        }
+    }
+
+    /// Returns the active cluster of the latest term that the client has seen; `None` if the mesh has one cluster.
+    pub fn active_cluster(&self) -> Option<String> {
+        self.shared.directory.table().active().map(str::to_owned)
+    }
+
+    /// Returns the cluster and the age of the last local read that a cluster other than the active one served.
+    pub fn last_stale_read(&self) -> Option<(String, Duration)> {
+        self.shared.staleness.lock().clone()
+    }
+
+    /// Returns the epoch of the routing table.
+    pub(crate) fn routing_epoch(&self) -> Option<u64> {
+        self.shared.directory.table().epoch()
     }
 
     /// The endpoints that the client was given.
@@ -221,7 +223,12 @@ impl Client {
         meant: bool,
         options: CallOptions,
     ) -> BoxFuture<'_, Result<Answer<Bytes>>> {
-        Box::pin(async move { call::Call::new(&self.shared, rpc, request, meant, options)?.run().await })
+        Box::pin(async move {
+            call::Call::new(&self.shared, rpc, request, meant, options)
+                .await?
+                .run()
+                .await
+        })
     }
 
     /// Waits up to `wait` (60 s at most) until the operation has a version above `version` or has ended, and answers
@@ -249,173 +256,7 @@ impl Client {
     }
 }
 
-impl Builder {
-    /// Endpoints, TLS, credential and limits of `context`.
-    ///
-    /// # Errors
-    /// `invalid_argument` where the context names no endpoint, or its files cannot be read or used.
-    pub fn from_context(context: &Context) -> Result<Self> {
-        let endpoints = context.require_endpoints()?;
-        let ca = context.read_ca()?;
-        if ca.is_none() && endpoints.iter().any(Endpoint::is_tls) {
-            return Err(Error::invalid(
-                "the context names no `ca`, so no server can be verified",
-                "set `ca` in the context, MESH_CA or --ca to the mesh's CA certificate (PEM)",
-            ));
-        }
-        let identity = context.read_identity()?;
-        let (cert, key) = match context.credential() {
-            Credential::Certificate { cert, key } => (Some(cert.as_path()), Some(key.as_path())),
-            Credential::None | Credential::Token(_) | Credential::TokenFile(_) => (None, None),
-        };
-        let identity = identity.as_ref().map(|(cert_pem, key_pem)| {
-            let key_pem = key_pem.expose_secret().as_bytes();
-            (Pem::new("cert", cert_pem).at(cert), Pem::new("key", key_pem).at(key))
-        });
-        let ca = ca
-            .as_deref()
-            .map(|pem| Pem::new("ca", pem).at(context.ca().value.as_deref()));
-        let connector = TlsConnect::of_files(ca, identity)?;
-        let mut builder = Client::builder(endpoints, Arc::new(connector));
-        builder.credential = context.credential().clone();
-        builder.timeout = context.timeout();
-        builder.transport = context.transport().value;
-        Ok(builder)
-    }
-
-    /// Which protocol to speak; the best that both sides can otherwise.
-    ///
-    /// With [`Transport::Auto`], HTTP/3 and HTTP/2 are raced when a node is first spoken to; where nothing comes back over
-    /// UDP, that costs 240 ms once, and HTTP/2 is spoken for three minutes before HTTP/3 is tried again, beside the calls.
-    #[must_use]
-    pub fn transport(mut self, transport: Transport) -> Self {
-        self.transport = transport;
-        self
-    }
-
-    /// Sends `token` as the bearer of every call.
-    #[must_use]
-    pub fn token(mut self, token: SecretString) -> Self {
-        self.credential = Credential::Token(token);
-        self
-    }
-
-    /// The limit of a call that states none; 10 s otherwise.
-    #[must_use]
-    pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.timeout = timeout;
-        self
-    }
-
-    /// How long one attempt to connect may take; 2 s otherwise.
-    #[must_use]
-    pub fn connect_timeout(mut self, timeout: Duration) -> Self {
-        self.connect_timeout = timeout;
-        self
-    }
-
-    /// How long one request may stay unanswered before another node is asked; 4 s otherwise.
-    #[must_use]
-    pub fn attempt_timeout(mut self, timeout: Duration) -> Self {
-        self.attempt_timeout = timeout;
-        self
-    }
-
-    /// How fresh reads must be that do not say; the server's default (linearizable) otherwise.
-    #[must_use]
-    pub fn consistency(mut self, consistency: Consistency) -> Self {
-        self.consistency = consistency;
-        self
-    }
-
-    /// Randomness and wall time; the operating system's otherwise.
-    #[must_use]
-    pub fn entropy(mut self, entropy: Arc<dyn Entropy>) -> Self {
-        self.entropy = entropy;
-        self
-    }
-
-    /// The program's name and version, for the server's logs.
-    #[must_use]
-    pub fn user_agent(mut self, user_agent: &str) -> Self {
-        user_agent.clone_into(&mut self.user_agent);
-        self
-    }
-
-    /// Sends `traceparent` (W3C Trace Context) with every call, so that the nodes' work becomes part of the caller's trace.
-    #[must_use]
-    pub fn traceparent(mut self, traceparent: &str) -> Self {
-        self.traceparent = Some(traceparent.to_owned());
-        self
-    }
-
-    /// The client. Connects when first used.
-    ///
-    /// # Errors
-    /// `invalid_argument` where there is no endpoint, or the token cannot be read or sent.
-    pub fn build(self) -> Result<Client> {
-        if self.endpoints.is_empty() {
-            return Err(crate::context::no_endpoints());
-        }
-        let credential = match self.credential {
-            Credential::None | Credential::Certificate { .. } => Token::None,
-            Credential::Token(token) => Token::Fixed(bearer(&token)?),
-            Credential::TokenFile(path) => {
-                let last = Mutex::new(bearer(&crate::context::read_token(&path)?)?);
-                Token::File { path, last }
-            }
-        };
-        let user_agent = MetadataValue::try_from(self.user_agent.as_str())
-            .map_err(|_| Error::invalid("the user agent is not ASCII", ""))?;
-        let traceparent = self.traceparent.as_deref().map(MetadataValue::try_from).transpose();
-        let traceparent = traceparent.map_err(|_| Error::invalid("the traceparent is not ASCII", ""))?;
-        Ok(Client {
-            shared: Arc::new(Shared {
-                endpoints: self.endpoints,
-                pool: Arc::new(Pool::new(self.connector, self.transport)),
-                transport: self.transport,
-                credential,
-                timeout: self.timeout,
-                connect_timeout: self.connect_timeout,
-                attempt_timeout: self.attempt_timeout,
-                consistency: self.consistency,
-                entropy: self.entropy,
-                user_agent,
-                traceparent,
-                current: AtomicUsize::new(0),
-                leader: Mutex::new(None),
-            }),
-        })
-    }
-}
-
 impl Shared {
-    /// The endpoint at which a call starts.
-    fn start(&self, mutation: bool) -> Endpoint {
-        if mutation && let Some(leader) = self.leader.lock().clone() {
-            return leader;
-        }
-        let index = self.current.load(Ordering::Relaxed) % self.endpoints.len().max(1);
-        self.endpoints[index].clone()
-    }
-
-    /// Notes that `endpoint` answered.
-    fn answered(&self, endpoint: &Endpoint, mutation: bool) {
-        if mutation {
-            *self.leader.lock() = Some(endpoint.clone());
-        } else if let Some(index) = self.endpoints.iter().position(|known| known == endpoint) {
-            self.current.store(index, Ordering::Relaxed);
-        }
-    }
-
-    /// Notes that `endpoint` did not, or does not lead.
-    fn failed(&self, endpoint: &Endpoint) {
-        let mut leader = self.leader.lock();
-        if leader.as_ref() == Some(endpoint) {
-            *leader = None;
-        }
-    }
-
     /// `unavailable`, for endpoints of which none could be reached.
     fn cannot_connect(&self, attempts: Vec<Attempt>) -> Error {
         let error = Error::cannot_connect(attempts);

@@ -57,6 +57,11 @@ impl Endpoint {
         self.host == "localhost" || self.host.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
     }
 
+    /// Returns true for `http` on this machine. Only such an endpoint may redirect to another one without TLS.
+    pub(crate) fn is_plain_loopback(&self) -> bool {
+        !self.tls && self.is_loopback()
+    }
+
     /// As [`FromStr`], but `http` is accepted towards any host: for connectors that bring their own security.
     pub fn parse_any(text: &str) -> Result<Self, ParseError> {
         let malformed = || ParseError::Malformed(text.to_owned());

@@ -194,6 +194,11 @@ impl Error {
             .filter(|api| !api.is_empty())
     }
 
+    /// Removes the checks that came with a refusal, and returns them.
+    pub fn take_preview(&mut self) -> Option<proto::v1::Preview> {
+        self.0.problem.preview.take()
+    }
+
     pub(crate) fn into_retryable(mut self) -> Self {
         self.0.problem.retryable = true;
         self

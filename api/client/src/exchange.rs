@@ -1,5 +1,7 @@
 //! What comes back from a call: the message, and what the answer says about itself.
 
+use std::time::Duration;
+
 use prost::Message as _;
 use tonic::metadata::MetadataMap;
 
@@ -46,6 +48,10 @@ pub struct Meta {
     pub preview: Option<Box<proto::v1::Preview>>,
     /// The endpoint that answered.
     pub endpoint: String,
+    /// The cluster of that endpoint; absent if the mesh has one cluster.
+    pub cluster: Option<String>,
+    /// `mesh-staleness-ms`: the age of a local read from a cluster that is not active.
+    pub staleness: Option<Duration>,
     /// What it was asked over: `h3` or `h2`.
     pub transport: &'static str,
     /// Why that is not `h3`, where HTTP/3 was tried.
@@ -70,6 +76,7 @@ impl Meta {
             etag: text("etag"),
             revision: number("mesh-revision"),
             epoch: number("mesh-epoch"),
+            staleness: number(proto::names::STALENESS_MS).map(Duration::from_millis),
             request_id: text("mesh-request-id"),
             approval_needed: text("mesh-approval-needed"),
             replayed: flag("mesh-replayed"),

@@ -1,13 +1,13 @@
 //! The Rust SDK of MeshKit: what the `mesh` command line, tests and automation speak to a mesh with.
 //!
 //! It owns the caller's side of the contract: where to connect and as whom ([`Context`]), HTTP/3 where it can be had and
-//! HTTP/2 where not ([`Transport`]), finding a node that answers and following the leader ([`Client`]), retries that
+//! HTTP/2 where not ([`Transport`]), finding a node that answers and following the leader and the active cluster ([`Client`]), retries that
 //! cannot apply twice (one idempotency key per mutation, kept over every attempt), typed errors ([`Error`]), the
 //! offline check of the audit trail ([`audit`]), which peer serves which key ([`ShardMap`]), and what a data-plane peer
 //! has to do so that nobody else serves what it serves ([`Peer`]).
 //!
 //! It deliberately does not own: how anything is shown (that is `cli/`), what the rules of the mesh are (that is
-//! `statemachine/`), and any cache of the mesh's state but the map of shards.
+//! `statemachine/`), and any cache of the mesh's state but the map of shards and the clusters' endpoints.
 //!
 //! A program that is written against one release compiles with every later one. Messages and options gain fields, and enums
 //! variants: make the first with `..Default::default()`, and match the second with a wildcard.
@@ -43,8 +43,10 @@ pub mod methods;
 pub mod peer;
 mod pool;
 mod rng;
+mod routing;
 pub mod selector;
 pub mod shards;
+pub mod tail;
 mod tls;
 pub mod watch;
 

@@ -22,6 +22,10 @@ pub trait Method: 'static {
     fn key(request: &mut Self::Request) -> Option<&mut String>;
     /// Whether nothing is to be changed, only to be said what would be.
     fn is_dry_run(request: &Self::Request) -> bool;
+    /// Returns the cluster that has to serve the request, if the request names one.
+    fn cluster(_request: &Self::Request) -> Option<&str> {
+        None
+    }
 }
 
 /// A method as calls are carried out, which need not know its messages.
@@ -33,6 +37,8 @@ pub(crate) struct Rpc {
     pub(crate) mutation: bool,
     /// [`Method::LEADER`]
     pub(crate) leader: bool,
+    /// True if the request asks for the routing table even if its version is known.
+    pub(crate) is_probe: bool,
 }
 
 impl Rpc {
@@ -41,6 +47,7 @@ impl Rpc {
             path: M::PATH,
             mutation: M::MUTATION,
             leader: M::LEADER,
+            is_probe: false,
         }
     }
 }
@@ -49,6 +56,8 @@ impl Rpc {
 pub(crate) trait Keyed: Send + Sync {
     /// [`Method::key`]
     fn key(&mut self) -> Option<&mut String>;
+    /// [`Method::cluster`]
+    fn cluster(&self) -> Option<&str>;
     /// As it is sent.
     fn to_wire(&self) -> Bytes;
 }
@@ -59,6 +68,10 @@ pub(crate) struct Asked<M: Method>(pub(crate) M::Request);
 impl<M: Method> Keyed for Asked<M> {
     fn key(&mut self) -> Option<&mut String> {
         M::key(&mut self.0)
+    }
+
+    fn cluster(&self) -> Option<&str> {
+        M::cluster(&self.0)
     }
 
     fn to_wire(&self) -> Bytes {
@@ -83,7 +96,7 @@ pub trait Mutation: Default {
 }
 
 macro_rules! methods {
-    ($($(#[$doc:meta])* $kind:ident $call:ident = $marker:ident($service:literal, $name:literal): $request:ident -> $response:ident;)*) => {
+    ($($(#[$doc:meta])* $kind:ident $call:ident = $marker:ident($service:literal, $name:literal): $request:ident -> $response:ident $(, in $cluster:ident)?;)*) => {
         $(
             $(#[$doc])*
             #[derive(Debug, Clone, Copy)]
@@ -101,6 +114,9 @@ macro_rules! methods {
                 fn is_dry_run(request: &Self::Request) -> bool {
                     methods!(@dry $kind request)
                 }
+                $(fn cluster(request: &Self::Request) -> Option<&str> {
+                    $cluster(request)
+                })?
             }
 
             methods!(@impl $kind $request);
@@ -224,10 +240,26 @@ methods! {
     read get_cluster = GetCluster("ClusterDescriptorService", "GetCluster"): GetClusterRequest -> Cluster;
     /// Writes a cluster's descriptor, whole.
     record apply_cluster = ApplyCluster("ClusterDescriptorService", "ApplyCluster"): ApplyClusterRequest -> Cluster;
-    /// Makes a passive cluster the active one.
-    record promote_cluster = PromoteCluster("ClusterDescriptorService", "PromoteCluster"): PromoteClusterRequest -> Cluster;
+    /// Begins a planned failover, whose operation the response names. With `emergency` the cluster takes over at once.
+    record promote_cluster = PromoteCluster("ClusterDescriptorService", "PromoteCluster"): PromoteClusterRequest -> Cluster, in cluster_taking_over;
     /// Makes the active cluster a passive one.
     record demote_cluster = DemoteCluster("ClusterDescriptorService", "DemoteCluster"): DemoteClusterRequest -> Cluster;
+    /// Begins a planned failover to the cluster that was active before.
+    record failback_cluster = FailbackCluster("ClusterDescriptorService", "FailbackCluster"): FailbackClusterRequest -> Cluster;
+    /// Returns the roles and lag of all clusters. Any node responds, also without a quorum.
+    read get_replication = GetReplication("ReplicationService", "GetReplication"): GetReplicationRequest -> ReplicationStatus;
+    /// Lists the revisions that emergency failovers cut off.
+    read list_tail = ListTail("ReplicationService", "ListTail"): ListTailRequest -> ListTailResponse;
+    /// Redoes the writes of a tail that are safe to redo, and reports the others.
+    record import_tail = ImportTail("ReplicationService", "ImportTail"): ImportTailRequest -> ImportTailResponse;
+    /// Replaces the state of a cluster that is not active with a new copy of the active one's.
+    record reseed = Reseed("ReplicationService", "Reseed"): ReseedRequest -> ReplicationStatus, in cluster_to_reseed;
+    /// Lists a cluster's own trail, oldest first. Choose the cluster with [`Client::in_cluster`].
+    read list_cluster_trail = ListClusterTrail("ReplicationService", "ListClusterTrail"): ListClusterTrailRequest -> ListClusterTrailResponse;
+    /// Returns the hand-over that a cluster has committed. Choose the cluster with [`Client::in_cluster`].
+    read get_hand_over = GetHandOver("ReplicationService", "GetHandOver"): GetHandOverRequest -> HandOver;
+    /// Applies a hand-over on the cluster that takes over. Choose the cluster with [`Client::in_cluster`].
+    record deliver_hand_over = DeliverHandOver("ReplicationService", "DeliverHandOver"): DeliverHandOverRequest -> ReplicationStatus;
     /// Lists namespaces in order of id, all pages at one revision.
     read list_namespaces = ListNamespaces("NamespaceService", "ListNamespaces"): ListNamespacesRequest -> ListNamespacesResponse;
     /// One namespace.
@@ -318,6 +350,14 @@ methods! {
     read end_session = EndSession("AuthService", "EndSession"): EndSessionRequest -> EndSessionsResponse;
     /// Ends all sessions of a principal.
     read revoke_sessions = RevokeSessions("AuthService", "RevokeSessions"): RevokeSessionsRequest -> EndSessionsResponse;
+}
+
+fn cluster_taking_over(request: &v1::PromoteClusterRequest) -> Option<&str> {
+    request.emergency.then_some(&request.id)
+}
+
+fn cluster_to_reseed(request: &v1::ReseedRequest) -> Option<&str> {
+    Some(&request.id)
 }
 
 /// Streams a backup of the whole mesh: see [`Client::save_backup`].

@@ -62,7 +62,7 @@ pub enum Event<T> {
 
 /// A watch. Dropping it ends it.
 ///
-/// It moves to another node where one fails, and goes on behind the last token, so that every revision comes once and in
+/// It moves to another node or cluster if one fails, and goes on behind the last token, so that every revision comes once and in
 /// order; that is checked here, too.
 pub struct Watch<M: WatchMethod> {
     client: Client,
@@ -72,6 +72,8 @@ pub struct Watch<M: WatchMethod> {
     stream: Option<Stream<M::Response>>,
     token: String,
     revision: u64,
+    /// The epoch of the routing table when the stream began.
+    epoch: Option<u64>,
     /// Since when no stream brought anything.
     failing: Option<Instant>,
 }
@@ -87,6 +89,7 @@ impl Client {
             stream: None,
             token: String::new(),
             revision: 0,
+            epoch: None,
             failing: None,
         }
     }
@@ -121,6 +124,11 @@ impl<M: WatchMethod> Watch<M> {
         let Some(stream) = &mut self.stream else {
             return self.begin().await;
         };
+        if self.epoch.is_some() && self.client.routing_epoch() > self.epoch {
+            // The serving cluster may be cut off, and unaware that another has taken over.
+            let why = Error::local("not_active", tonic::Code::Unavailable, "the mesh has a new epoch", "");
+            return self.interrupted(why.into_retryable());
+        }
         match stream.next().await {
             Ok(Some(message)) => self.took(message),
             Ok(None) => {
@@ -144,6 +152,7 @@ impl<M: WatchMethod> Watch<M> {
         let silence = silence_max(M::progress_interval(&request));
         match self.client.open::<M>(request, self.options.clone()).await {
             Ok(stream) => {
+                self.epoch = self.client.routing_epoch();
                 let mut stream = stream.silent_for(silence);
                 match stream.next().await {
                     Ok(Some(message)) => {

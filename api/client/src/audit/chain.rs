@@ -31,8 +31,8 @@ pub(super) struct Chain {
 pub(super) struct Link {
     /// The chain's hash after it, hex.
     pub hash: String,
-    /// The leader's wall clock when it was proposed, ms since 1970.
-    pub wall_ms: u64,
+    /// The decoded canonical bytes.
+    pub unit: Unit,
     /// True if a sentence for people differs from the one that this program would write.
     pub is_reworded: bool,
 }
@@ -83,7 +83,7 @@ impl Chain {
         self.last = Some((unit.position, hash));
         Ok(Link {
             hash: record.hash.clone(),
-            wall_ms: unit.stamp.wall_ms,
+            unit,
             is_reworded,
         })
     }

@@ -11,7 +11,10 @@ use proto::v1::{
     cluster::Readiness,
     setting::Source,
 };
-use statemachine::{Unit, record::definition};
+use statemachine::{
+    Unit,
+    record::{Config, definition},
+};
 
 /// The highest field number that each message had in its first release. An archive may lack what has a higher one, and
 /// messages that are not listed.
@@ -23,6 +26,7 @@ const FIRST_RELEASE: &[(&str, u32)] = &[
     ("meshkit.v1.Approval.Dependency", 2),
     ("meshkit.v1.Cluster", 16),
     ("meshkit.v1.Config", 6),
+    ("meshkit.v1.Failover", 5),
     ("meshkit.v1.FencingToken", 2),
     ("meshkit.v1.Guardrail", 8),
     ("meshkit.v1.Namespace", 16),
@@ -39,6 +43,9 @@ const FIRST_RELEASE: &[(&str, u32)] = &[
     ("meshkit.v1.Setting", 11),
     ("meshkit.v1.Shard", 16),
     ("meshkit.v1.Shard.Move", 7),
+    ("meshkit.v1.Topology", 11),
+    ("meshkit.v1.Topology.Cluster", 5),
+    ("meshkit.v1.Topology.Import", 3),
 ];
 
 /// How a readable form stands to what was hashed.
@@ -144,7 +151,8 @@ fn data_of(change: &Change) -> Change {
                 }
             }
             Some(Form::Rebalancer(rebalancer)) => rebalancer.guardrails.iter_mut().for_each(clear_sentences),
-            Some(Form::Peer(_) | Form::Operation(_) | Form::Namespace(_) | Form::Shard(_)) | None => {}
+            Some(Form::Peer(_) | Form::Operation(_) | Form::Namespace(_) | Form::Shard(_) | Form::Topology(_))
+            | None => {}
         }
     }
     change
@@ -164,6 +172,12 @@ fn stored(items: &[v1::Setting]) -> Vec<v1::Setting> {
             v1::Setting {
                 name: known.map_or(item.name.as_str(), |known| known.stored()).to_owned(),
                 value: item.value,
+                // An address has no number: its text is the value.
+                text: if item.name == Config::WITNESS {
+                    item.text.clone()
+                } else {
+                    String::new()
+                },
                 choice: known.map_or_else(String::new, |_| item.choice.clone()),
                 ..v1::Setting::default()
             }

@@ -41,9 +41,18 @@ impl Signers {
     /// Checks signer and signature of `checkpoint`. `wall_ms` is about when it was signed; a certificate that has
     /// expired since does not undo what it signed. The error says what is wrong, as the end of "the checkpoint …".
     pub fn check(&self, checkpoint: &AuditCheckpoint, wall_ms: Option<u64>) -> std::result::Result<(), String> {
+        self.signing_cluster(checkpoint, wall_ms).map(drop)
+    }
+
+    /// Checks as [`Signers::check`] does, and returns the signer's cluster.
+    pub(super) fn signing_cluster(
+        &self,
+        checkpoint: &AuditCheckpoint,
+        wall_ms: Option<u64>,
+    ) -> std::result::Result<String, String> {
         let (_, certificate) = X509Certificate::from_der(&checkpoint.certificate)
             .map_err(|_| "carries a certificate that does not decode".to_owned())?;
-        self.is_node(&certificate, &checkpoint.node)?;
+        let cluster = self.cluster_of_node(&certificate, &checkpoint.node)?;
         let at = moment(&certificate, wall_ms);
         self.verifier
             .verify_client_cert(&CertificateDer::from(checkpoint.certificate.as_slice()), &[], at)
@@ -53,11 +62,12 @@ impl Signers {
         let key = certificate.public_key().subject_public_key.data.as_ref();
         UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, key)
             .verify(&message, &checkpoint.signature)
+            .map(|()| cluster)
             .map_err(|_| "has a signature that does not fit".to_owned())
     }
 
-    /// A node certificate of this mesh, of the node that is said to have signed: no client's, no peer's.
-    fn is_node(&self, certificate: &X509Certificate<'_>, node: &str) -> std::result::Result<(), String> {
+    /// Returns the cluster in the certificate. Fails unless it is the certificate of `node` in this mesh.
+    fn cluster_of_node(&self, certificate: &X509Certificate<'_>, node: &str) -> std::result::Result<String, String> {
         let names = certificate.subject_alternative_name().ok().flatten();
         let uris = names
             .iter()
@@ -68,11 +78,11 @@ impl Signers {
             });
         let prefix = format!("spiffe://{}/cluster/", self.mesh.as_str());
         for uri in uris {
-            let Some((_, signer)) = uri.strip_prefix(&prefix).and_then(|rest| rest.split_once("/node/")) else {
+            let Some((cluster, signer)) = uri.strip_prefix(&prefix).and_then(|rest| rest.split_once("/node/")) else {
                 continue;
             };
             return if signer == node {
-                Ok(())
+                Ok(cluster.to_owned())
             } else {
                 Err(format!("claims node {node}, but node {signer} signed"))
             };

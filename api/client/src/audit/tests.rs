@@ -10,6 +10,7 @@ use statemachine::{Hash, MeshId, Origin, Outcome, Position, Revision, Stamp, Tim
 
 use super::{Report, Result, Signers, Verification};
 
+mod clusters;
 mod export;
 mod fields;
 
@@ -65,6 +66,10 @@ impl Authority {
 }
 
 fn trail(length: u64) -> Vec<AuditRecord> {
+    edited_trail(length, |_| {})
+}
+
+fn edited_trail(length: u64, edit: impl Fn(&mut Unit)) -> Vec<AuditRecord> {
     let timeline = TimelineId(7);
     let mut previous = Hash([0; 32]);
     let mut parent = Position::default();
@@ -74,7 +79,7 @@ fn trail(length: u64) -> Vec<AuditRecord> {
                 timeline,
                 revision: Revision(revision),
             };
-            let unit = Unit {
+            let mut unit = Unit {
                 position,
                 parent,
                 stamp: Stamp {
@@ -93,6 +98,7 @@ fn trail(length: u64) -> Vec<AuditRecord> {
                     events: Vec::new(),
                 },
             };
+            edit(&mut unit);
             let canonical = unit.encode();
             let hash = audit::extend(previous, &canonical);
             let record = AuditRecord {
@@ -101,7 +107,7 @@ fn trail(length: u64) -> Vec<AuditRecord> {
                 canonical,
                 ..api_records::of_unit(&unit)
             };
-            (previous, parent) = (hash, position);
+            (previous, parent) = (hash, unit.position);
             record
         })
         .collect()

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::uri::PathAndQuery;
-use proto::codec::Codec;
+use prost::Message as _;
+use proto::{codec::Codec, names, v1::Routing};
 use tokio::time::Instant;
 use tonic::{
     Code, Request,
@@ -34,6 +35,14 @@ pub(super) enum Failed {
     Refused { error: Error, broke: bool },
 }
 
+impl Failed {
+    /// A request that was sent, and whose response is missing or cannot be trusted.
+    pub(super) fn unconfirmed(detail: String) -> Self {
+        let error = Error::local("unavailable", Code::Unavailable, detail, "").into_retryable();
+        Self::Refused { error, broke: true }
+    }
+}
+
 /// Sends `request` to `endpoint` and waits until `deadline` at most.
 pub(super) async fn send(
     shared: &Shared,
@@ -50,7 +59,8 @@ pub(super) async fn send(
         .get(endpoint, connect_by)
         .await
         .map_err(Failed::NotConnected)?;
-    let request = prepare(shared, rpc, request, options, connection.downgrade, deadline)?;
+    let mut request = prepare(shared, rpc, request, options, connection.downgrade, deadline)?;
+    let version = ask_for_routing(shared, endpoint, rpc, &mut request);
     let begun = Begun::now(&connection);
     let mut grpc =
         Grpc::with_origin(connection.clone(), connection.origin.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
@@ -65,7 +75,12 @@ pub(super) async fn send(
     };
     let status = match tokio::time::timeout_at(deadline, unary).await {
         Ok(Ok(response)) => {
-            let mut meta = meta(response.metadata(), endpoint, &connection);
+            learn_routing(shared, endpoint, response.metadata(), version == 0);
+            if !key.is_empty() && outlasted_lease(response.metadata(), begun.at.elapsed()) {
+                let detail = format!("{endpoint} responded after its cluster's lease may have ended");
+                return Err(Failed::unconfirmed(detail));
+            }
+            let mut meta = meta(shared, response.metadata(), endpoint, &connection);
             meta.idempotency_key = key.to_owned();
             return Ok(Answer {
                 message: response.into_inner(),
@@ -94,6 +109,7 @@ pub(super) async fn open(
         .await
         .map_err(Failed::NotConnected)?;
     let mut request = prepare(shared, rpc, request, options, connection.downgrade, deadline)?;
+    let version = ask_for_routing(shared, endpoint, rpc, &mut request);
     request.metadata_mut().remove("grpc-timeout");
     let began = Begun::now(&connection);
     let mut grpc =
@@ -109,7 +125,8 @@ pub(super) async fn open(
     };
     match tokio::time::timeout_at(deadline, begun).await {
         Ok(Ok(response)) => {
-            let meta = meta(response.metadata(), endpoint, &connection);
+            learn_routing(shared, endpoint, response.metadata(), version == 0);
+            let meta = meta(shared, response.metadata(), endpoint, &connection);
             Ok((meta, response.into_inner()))
         }
         Ok(Err(status)) => Err(failed(shared, endpoint, &connection, &status).await),
@@ -117,10 +134,42 @@ pub(super) async fn open(
     }
 }
 
-/// What an answer says about itself, and where it came from.
-fn meta(metadata: &MetadataMap, endpoint: &Endpoint, connection: &Connection) -> Meta {
+/// Adds the version of the known routing table to a request, and returns it.
+fn ask_for_routing(shared: &Shared, endpoint: &Endpoint, rpc: Rpc, request: &mut Request<Bytes>) -> u64 {
+    let version = if rpc.is_probe {
+        0
+    } else {
+        shared.directory.table().version_for(endpoint)
+    };
+    request.metadata_mut().insert(names::ROUTING, version.into());
+    version
+}
+
+/// Takes the routing table from a response. If `is_expected`, a node that has a table must have sent it.
+fn learn_routing(shared: &Shared, endpoint: &Endpoint, metadata: &MetadataMap, is_expected: bool) {
+    let sent = metadata.get_bin(names::ROUTING_BIN);
+    match sent.map(|value| Routing::decode(value.to_bytes().ok()?).ok()) {
+        Some(Some(routing)) => shared.directory.update(|table| table.learn(endpoint, routing)),
+        None if is_expected => shared.directory.update(|table| table.mark_standalone(endpoint)),
+        Some(None) | None => {}
+    }
+}
+
+/// Returns true if another cluster may have taken over before the response arrived.
+///
+/// `mesh-lease-ms` counts from the request's arrival. Each of the two clocks may be off by 1 %.
+fn outlasted_lease(metadata: &MetadataMap, waited: Duration) -> bool {
+    let lease_ms = metadata
+        .get(names::LEASE_MS)
+        .and_then(|value| value.to_str().ok()?.parse().ok());
+    lease_ms.is_some_and(|lease_ms| waited > Duration::from_millis(lease_ms) / 101 * 99)
+}
+
+/// Returns the metadata of a response, with its source.
+fn meta(shared: &Shared, metadata: &MetadataMap, endpoint: &Endpoint, connection: &Connection) -> Meta {
     Meta {
         endpoint: endpoint.to_string(),
+        cluster: shared.directory.table().cluster_of(endpoint).map(str::to_owned),
         transport: connection.transport(),
         downgrade: connection.downgrade,
         ..Meta::read(metadata)
@@ -174,6 +223,12 @@ async fn failed(shared: &Shared, endpoint: &Endpoint, connection: &Connection, s
         });
     }
     let error = Error::from_status(status);
+    learn_routing(shared, endpoint, status.metadata(), false);
+    if error.code() == "not_active" {
+        shared
+            .directory
+            .update(|table| table.learn_from_refusal(endpoint, error.problem()));
+    }
     let broke = !error.is_remote()
         && (std::error::Error::source(status).is_some()
             || matches!(status.code(), Code::Unavailable | Code::Cancelled));

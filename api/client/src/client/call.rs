@@ -1,6 +1,6 @@
 //! One call: attempts, redirects and retries within one deadline.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -9,7 +9,8 @@ use super::{
     Client, Shared,
     attempt::{self, Failed},
     outcome::{Verdict, verdict},
-    route::{Next, ROUNDS_MAX, Route},
+    route::Next,
+    target::Target,
 };
 use crate::{
     Answer, CallOptions, Endpoint, Error, Result, Transport,
@@ -19,6 +20,8 @@ use crate::{
 
 /// How often an attempt is given twice the time of the one before.
 const LATE_MAX: u32 = 8;
+/// The time limit of one attempt at an emergency promotion, which waits for the old lease to end.
+const TAKEOVER_ATTEMPT: Duration = Duration::from_secs(15);
 /// Requests of one call at most, whatever the deadline.
 const ATTEMPTS_MAX: u32 = 1_000;
 
@@ -33,7 +36,7 @@ pub(super) struct Call<'a> {
     key: String,
     timeout: Duration,
     deadline: Instant,
-    route: Route,
+    target: Target<'a>,
     attempts: u32,
     /// How many of them were not answered in time.
     late: u32,
@@ -55,8 +58,8 @@ pub(super) struct Call<'a> {
 
 impl<'a> Call<'a> {
     /// Stamps the idempotency key: the caller's, or a fresh ULID. A mutation is `meant` unless it is a dry run.
-    pub(super) fn new(
-        shared: &'a Shared,
+    pub(super) async fn new(
+        shared: &'a Arc<Shared>,
         rpc: Rpc,
         mut request: Box<dyn Keyed>,
         meant: bool,
@@ -81,7 +84,8 @@ impl<'a> Call<'a> {
             return Err(Error::invalid("the timeout is 0", "give at least 1ms, such as 20s"));
         }
         let key_given = !key_made && !key.is_empty();
-        let only = options.only.as_ref().map(std::slice::from_ref);
+        let deadline = Instant::now() + timeout;
+        let target = Target::new(shared, rpc, &options, request.cluster(), deadline).await?;
         Ok(Self {
             shared,
             rpc,
@@ -90,11 +94,8 @@ impl<'a> Call<'a> {
             request,
             key,
             timeout,
-            deadline: Instant::now() + timeout,
-            route: Route::new(
-                only.unwrap_or(&shared.endpoints),
-                if options.once { 1 } else { ROUNDS_MAX },
-            ),
+            deadline,
+            target,
             attempts: 0,
             late: 0,
             last: None,
@@ -108,16 +109,14 @@ impl<'a> Call<'a> {
     }
 
     pub(super) async fn run(mut self) -> Result<Answer<Bytes>> {
-        let mut endpoint = self
-            .options
-            .only
-            .clone()
-            .unwrap_or_else(|| self.shared.start(self.rpc.leader));
+        let mut endpoint = self.target.start()?;
         loop {
             self.attempts += 1;
             // What takes its time is given more of it at each attempt: it would never be done otherwise.
             let patience = if self.once_only() {
                 self.timeout
+            } else if self.request.cluster().is_some() {
+                self.shared.attempt_timeout.max(TAKEOVER_ATTEMPT)
             } else {
                 self.shared.attempt_timeout.saturating_mul(1 << self.late.min(LATE_MAX))
             };
@@ -131,11 +130,10 @@ impl<'a> Call<'a> {
                 &self.key,
                 &self.options,
                 by,
-            )
-            .await;
-            let next = match sent {
+            );
+            let sent = self.target.attempt(&endpoint, by, Box::pin(sent)).await;
+            let next = match sent.and_then(|answer| self.target.accept(&endpoint, &answer.meta).map(|()| answer)) {
                 Ok(mut answer) => {
-                    self.shared.answered(&endpoint, self.rpc.leader);
                     answer.meta.attempts = self.attempts;
                     return Ok(answer);
                 }
@@ -164,10 +162,8 @@ impl<'a> Call<'a> {
 
     /// What to do next.
     fn after_failure(&mut self, endpoint: &Endpoint, failed: Failed) -> Next {
-        self.shared.failed(endpoint);
-        let entropy = self.shared.entropy.as_ref();
         match failed {
-            Failed::NotConnected(error) => self.route.not_connected(endpoint, error, entropy),
+            Failed::NotConnected(error) => self.target.not_connected(endpoint, error),
             Failed::Refused { error, broke } => {
                 let said = verdict(&error, broke);
                 self.late += u32::from(error.code() == "deadline_exceeded");
@@ -180,6 +176,7 @@ impl<'a> Call<'a> {
                         Verdict::Settled => self.unknown && self.once_only(),
                     };
                 if self.last_open && self.once_only() {
+                    self.target.forget_leader(endpoint);
                     self.last = Some(error);
                     return Next::Stop;
                 }
@@ -196,10 +193,8 @@ impl<'a> Call<'a> {
                         delay: Duration::ZERO,
                     };
                 }
-                let mut next = self.route.refused(endpoint, &error, broke, entropy);
-                let pinned = self.options.only.is_some() || self.options.stay;
-                let known = redirect && error.leader().is_some();
-                if (redirect && pinned) || (self.options.once && !known) {
+                let mut next = self.target.refused(endpoint, &error, broke);
+                if redirect && (self.options.only.is_some() || self.options.stay) {
                     next = Next::Stop;
                 }
                 if error.code() == "unauthenticated" {
@@ -239,7 +234,7 @@ impl<'a> Call<'a> {
 
     /// Nobody could be reached any more; if somebody had answered before, that is said too.
     fn unreachable(&mut self) -> Error {
-        let error = self.shared.cannot_connect(self.route.attempts());
+        let error = self.shared.cannot_connect(self.target.route.attempts());
         // Nothing was sent this time.
         self.last_open = false;
         self.finish(error)
@@ -254,7 +249,7 @@ impl<'a> Call<'a> {
                 self.give_up(&suffix)
             }
             None => {
-                let attempts = self.route.attempts();
+                let attempts = self.target.route.attempts();
                 let error = if attempts.is_empty() {
                     let hint = match self.shared.transport {
                         Transport::Auto | Transport::H2 => "raise --request-timeout, or see `mesh status`",
@@ -283,6 +278,12 @@ impl<'a> Call<'a> {
 
     fn finish(&self, error: Error) -> Error {
         let error = error.with_outcome(self.unknown, self.last_open, &self.key, self.key_given);
+        // The hint about an unknown outcome matters more.
+        let error = if self.unknown {
+            error
+        } else {
+            self.target.explain(error)
+        };
         match error.code() {
             "not_leader" | "unavailable" => error.or_hint("see `mesh status`: without a quorum nobody leads"),
             "deadline_exceeded" => error.or_hint("try again, with a longer --request-timeout where that helps"),

@@ -63,6 +63,7 @@ pub(super) fn verdict(error: &Error, broke: bool) -> Verdict {
         | codes::Code::WatchTooSlow
         | codes::Code::NotLeader
         | codes::Code::NotActive
+        | codes::Code::HandingOver
         | codes::Code::Future
         | codes::Code::Diverged
         | codes::Code::NoSpace

@@ -38,6 +38,8 @@ pub(super) struct Route {
     endpoints: Vec<Endpoint>,
     /// Failed connects since something last answered.
     unreachable: Vec<(Endpoint, ConnectError)>,
+    /// Failed connects of the previous round.
+    last_round: Vec<(Endpoint, ConnectError)>,
     rounds: u32,
     rounds_max: u32,
     hops: u32,
@@ -50,12 +52,26 @@ impl Route {
         Self {
             endpoints: endpoints.to_vec(),
             unreachable: Vec::new(),
+            last_round: Vec::new(),
             rounds: 0,
             rounds_max,
             hops: 0,
             backoffs: 0,
             odd: 0,
         }
+    }
+
+    pub(super) fn endpoints(&self) -> &[Endpoint] {
+        &self.endpoints
+    }
+
+    pub(super) fn set_endpoints(&mut self, endpoints: Vec<Endpoint>) {
+        self.endpoints = endpoints;
+    }
+
+    /// Forgets the rounds in which no endpoint could be reached, so that the call keeps trying.
+    pub(super) fn reset_rounds(&mut self) {
+        self.rounds = 0;
     }
 
     /// `endpoint` could not be connected.
@@ -80,7 +96,7 @@ impl Route {
         let Some(next) = self.endpoints.first().cloned() else {
             return Next::Unreachable;
         };
-        self.unreachable.clear();
+        self.last_round = std::mem::take(&mut self.unreachable);
         Next::Ask {
             endpoint: next,
             delay: self.backoff(entropy),
@@ -116,6 +132,15 @@ impl Route {
         let (endpoint, delay) = match error.code() {
             // The caller's own share is used up; another node would count the same.
             "rate_limited" | "resource_exhausted" => (endpoint.clone(), self.backoff_up_to(BACKOFF_SLOW_MAX, entropy)),
+            // This leader is the first to know the result of the hand-over.
+            "handing_over" => (endpoint.clone(), self.backoff(entropy)),
+            // Its `retry_after_ms` is for clients that cannot look for the active cluster.
+            "not_active" => {
+                return Next::Ask {
+                    endpoint: self.other(endpoint),
+                    delay: self.backoff(entropy),
+                };
+            }
             _ => (self.other(endpoint), self.backoff(entropy)),
         };
         Next::Ask {
@@ -128,7 +153,7 @@ impl Route {
         self.hops += 1;
         // Without TLS only to this machine, and only where the one who says so was asked in the same way: a redirect
         // must not talk the token out of TLS, whatever other endpoints the context has.
-        let plain = !endpoint.is_tls() && endpoint.is_loopback();
+        let plain = endpoint.is_plain_loopback();
         let leader = error.leader().and_then(|api| api.parse::<Endpoint>().ok());
         let leader = leader.filter(|leader| leader.is_tls() || plain);
         match leader {
@@ -156,11 +181,16 @@ impl Route {
             endpoint: endpoint.to_string(),
             why: error.to_string(),
         };
-        self.unreachable.iter().map(text).collect()
+        let failed = if self.unreachable.is_empty() {
+            &self.last_round
+        } else {
+            &self.unreachable
+        };
+        failed.iter().map(text).collect()
     }
 
     /// The endpoint behind `endpoint`; the first where it is not one of the configured.
-    fn other(&self, endpoint: &Endpoint) -> Endpoint {
+    pub(super) fn other(&self, endpoint: &Endpoint) -> Endpoint {
         self.after(endpoint).next().unwrap_or(endpoint).clone()
     }
 

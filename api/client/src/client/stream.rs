@@ -1,7 +1,7 @@
 //! Calls whose answer is a stream: the way to a node that answers is that of any other call, then messages come until
 //! the stream is over.
 
-use std::{marker::PhantomData, sync::atomic::Ordering, time::Duration};
+use std::{marker::PhantomData, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -14,7 +14,8 @@ use tokio::time::Instant;
 use super::{
     Client, Shared,
     attempt::{self, Failed},
-    route::{Next, ROUNDS_MAX, Route},
+    route::Next,
+    target::{self, Target},
 };
 use crate::{
     CallOptions, Consistency, Error, Meta, Method, Result,
@@ -100,12 +101,7 @@ impl Client {
 
     /// Begins the next call elsewhere, where there is an elsewhere.
     pub(crate) fn avoid(&self, endpoint: &str) {
-        let shared = &self.shared;
-        let at = shared.endpoints.iter().position(|known| known.to_string() == endpoint);
-        if let Some(at) = at {
-            let next = (at + 1) % shared.endpoints.len();
-            shared.current.store(next, Ordering::Relaxed);
-        }
+        target::avoid(&self.shared, endpoint);
     }
 
     /// Begins a stream. The options' timeout is for its beginning alone.
@@ -126,34 +122,26 @@ impl Client {
 }
 
 async fn open(
-    shared: &Shared,
+    shared: &Arc<Shared>,
     rpc: Rpc,
     request: Bytes,
     options: CallOptions,
 ) -> Result<(Meta, tonic::Streaming<Bytes>)> {
     let deadline = Instant::now() + options.timeout.unwrap_or(shared.timeout);
-    let only = options.only.as_ref().map(std::slice::from_ref);
-    let rounds = if options.once { 1 } else { ROUNDS_MAX };
-    let mut route = Route::new(only.unwrap_or(&shared.endpoints), rounds);
-    let mut endpoint = options.only.clone().unwrap_or_else(|| shared.start(false));
+    let mut target = Target::new(shared, rpc, &options, None, deadline).await?;
+    let mut endpoint = target.start()?;
     loop {
-        let (error, next) = match attempt::open(shared, &endpoint, rpc, &request, &options, deadline).await {
-            Ok(begun) => {
-                shared.answered(&endpoint, false);
-                return Ok(begun);
+        let opening = Box::pin(attempt::open(shared, &endpoint, rpc, &request, &options, deadline));
+        let opened = target.attempt(&endpoint, deadline, opening).await;
+        let (error, next) = match opened.and_then(|begun| target.accept(&endpoint, &begun.0).map(|()| begun)) {
+            Ok(begun) => return Ok(begun),
+            Err(Failed::NotConnected(error)) => {
+                let next = target.not_connected(&endpoint, error);
+                (shared.cannot_connect(target.route.attempts()), next)
             }
-            Err(failed) => {
-                shared.failed(&endpoint);
-                match failed {
-                    Failed::NotConnected(error) => {
-                        let next = route.not_connected(&endpoint, error, shared.entropy.as_ref());
-                        (shared.cannot_connect(route.attempts()), next)
-                    }
-                    Failed::Refused { error, broke } => {
-                        let next = route.refused(&endpoint, &error, broke, shared.entropy.as_ref());
-                        (error, next)
-                    }
-                }
+            Err(Failed::Refused { error, broke }) => {
+                let next = target.refused(&endpoint, &error, broke);
+                (error, next)
             }
         };
         match next {
@@ -161,7 +149,7 @@ async fn open(
                 tokio::time::sleep(delay).await;
                 endpoint = options.only.clone().unwrap_or(to);
             }
-            Next::Ask { .. } | Next::Unreachable | Next::Stop => return Err(error),
+            Next::Ask { .. } | Next::Unreachable | Next::Stop => return Err(target.explain(error)),
         }
     }
 }

@@ -273,7 +273,7 @@ impl Running {
             load,
             telemetry: telemetry.into_iter().collect(),
             seen_revision,
-            hottest: Vec::new(),
+            ..HeartbeatRequest::default()
         };
         self.peer.serving.held.read().meters.fill(&mut request, Instant::now());
         // Before anything of it is sent: retries are part of it.

@@ -40,14 +40,18 @@ impl ClientWire {
 }
 
 impl Wire for ClientWire {
-    fn heartbeat(&self, request: HeartbeatRequest) -> BoxFuture<'static, Result<HeartbeatResponse>> {
+    fn heartbeat(&self, mut request: HeartbeatRequest) -> BoxFuture<'static, Result<HeartbeatResponse>> {
         let client = self.client.clone();
         let options = CallOptions {
             timeout: Some(BEAT_WITHIN),
             attempt_timeout: Some(BEAT_ATTEMPT),
             ..CallOptions::default()
         };
-        async move { Ok(client.call::<methods::Heartbeat>(request, options).await?.message) }.boxed()
+        async move {
+            (request.reachable_clusters, request.unreachable_clusters) = client.reachability();
+            Ok(client.call::<methods::Heartbeat>(request, options).await?.message)
+        }
+        .boxed()
     }
 
     fn acknowledge(&self, request: AcknowledgeMoveRequest) -> BoxFuture<'static, Result<()>> {

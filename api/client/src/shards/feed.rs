@@ -139,7 +139,8 @@ impl Feed {
                 self.revision = self.revision.max(revision);
                 Ok(Some(Update::Revision { revision, changes }))
             }
-            Some(watch_message::Message::Progress(_)) => {
+            Some(watch_message::Message::Progress(progress)) => {
+                self.known.epoch = self.known.epoch.max(progress.epoch.unwrap_or_default());
                 self.revision = self.revision.max(revision);
                 Ok(Some(Update::Reached { revision }))
             }

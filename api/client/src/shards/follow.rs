@@ -19,7 +19,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 /// What a watch on shards brings.
 #[derive(Debug)]
 pub enum Heard {
-    /// A node serves it.
+    /// A node begins to serve the watch, or the epoch rises while it runs.
     Begun {
         /// Of which mesh.
         mesh: String,
@@ -121,6 +121,7 @@ impl Following {
     async fn took(&mut self, watch: &mut Watch<WatchShards>, message: proto::v1::WatchMessage) -> Option<()> {
         let begun = matches!(&message.message, Some(Message::Begun(_)));
         let before = begun.then(|| self.feed.known().mesh.clone());
+        let epoch_before = self.feed.known().epoch;
         match self.feed.take(message) {
             Ok(update) => {
                 if let Some(before) = before {
@@ -131,6 +132,9 @@ impl Following {
                         *watch = self.watch();
                         return Some(());
                     }
+                    self.tell.send(Heard::Begun { mesh, epoch }).await.ok()?;
+                } else if self.feed.known().epoch > epoch_before {
+                    let Known { mesh, epoch } = self.feed.known().clone();
                     self.tell.send(Heard::Begun { mesh, epoch }).await.ok()?;
                 }
                 if let Some(update) = update {

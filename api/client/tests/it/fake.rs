@@ -58,6 +58,16 @@ impl Reply {
         })
     }
 
+    /// A retryable refusal with this code.
+    pub fn unavailable(code: &str) -> Self {
+        let problem = Problem {
+            code: code.into(),
+            retryable: true,
+            ..Problem::default()
+        };
+        Self::Problem(Code::Unavailable, problem)
+    }
+
     /// `not_leader`, naming a leader's endpoint where there is one.
     pub fn not_leader(api: Option<&str>) -> Self {
         let leader = api.map(|api| v1::problem::Leader {
@@ -100,6 +110,9 @@ pub struct Fake {
 struct State {
     replies: BTreeMap<&'static str, VecDeque<Reply>>,
     asked: Vec<Asked>,
+    routing: Option<v1::Routing>,
+    is_paused: bool,
+    listener: Option<tokio::task::JoinHandle<()>>,
 }
 
 impl Fake {
@@ -114,13 +127,48 @@ impl Fake {
         self.lock().asked.clone()
     }
 
+    /// Returns the requests of one method so far.
+    pub fn requests<M: Message + Default>(&self, method: &str) -> Vec<M> {
+        self.asked()
+            .iter()
+            .filter(|asked| asked.method == method)
+            .map(Asked::message)
+            .collect()
+    }
+
+    /// Waits for the first request of a method.
+    pub async fn until_asked(&self, method: &str) {
+        let deadline = tokio::time::Instant::now() + Duration::from_secs(20);
+        while self.requests::<()>(method).is_empty() {
+            assert!(tokio::time::Instant::now() < deadline, "no request for {method}");
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    }
+
+    /// Sets the routing table that is sent to clients which know another version.
+    pub fn routes(&self, routing: Option<v1::Routing>) {
+        self.lock().routing = routing;
+    }
+
+    /// A paused node accepts connections, and never responds to the requests that arrive meanwhile.
+    pub fn pause(&self, is_paused: bool) {
+        self.lock().is_paused = is_paused;
+    }
+
+    /// Closes the port.
+    pub async fn stop(&self) {
+        let listener = self.lock().listener.take().expect("it serves");
+        listener.abort();
+        drop(listener.await);
+    }
+
     /// Serves without TLS on a port of its own until the test ends.
     pub async fn serve(&self) -> SocketAddr {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0")
             .await
             .unwrap_or_else(|error| panic!("{error}"));
         let address = listener.local_addr().unwrap_or_else(|error| panic!("{error}"));
-        tokio::spawn(self.clone().accept(listener));
+        self.lock().listener = Some(tokio::spawn(self.clone().accept(listener)));
         address
     }
 
@@ -200,6 +248,11 @@ impl Fake {
                     .call(request)
                     .await
             }
+            "meshkit.v1.ReplicationService" => {
+                v1::replication_service_server::ReplicationServiceServer::new(self)
+                    .call(request)
+                    .await
+            }
             "meshkit.v1.AuthService" => AuthServiceServer::new(self).call(request).await,
             _ => Ok(Status::unimplemented("no such service").into_http()),
         }
@@ -210,6 +263,30 @@ impl Fake {
     }
 
     async fn handle<Q: Message, A: Message + Default>(
+        &self,
+        method: &'static str,
+        request: Request<Q>,
+    ) -> Result<Response<A>, Status> {
+        if self.lock().is_paused {
+            std::future::pending::<()>().await;
+        }
+        let known = request.metadata().get("mesh-routing").cloned();
+        let routing = self.lock().routing.clone();
+        let mut result = self.reply(method, request).await;
+        if let Some(routing) = routing.filter(|routing| known.is_some_and(|known| known != routing.version.to_string()))
+        {
+            let metadata = result
+                .as_mut()
+                .map_or_else(Status::metadata_mut, Response::metadata_mut);
+            metadata.insert_bin(
+                "mesh-routing-bin",
+                tonic::metadata::MetadataValue::from_bytes(&routing.encode_to_vec()),
+            );
+        }
+        result
+    }
+
+    async fn reply<Q: Message, A: Message + Default>(
         &self,
         method: &'static str,
         request: Request<Q>,
@@ -450,6 +527,16 @@ services! {
         apply_cluster = "ApplyCluster" (ApplyClusterRequest) -> Cluster;
         promote_cluster = "PromoteCluster" (PromoteClusterRequest) -> Cluster;
         demote_cluster = "DemoteCluster" (DemoteClusterRequest) -> Cluster;
+        failback_cluster = "FailbackCluster" (FailbackClusterRequest) -> Cluster;
+    }
+    replication_service_server::ReplicationService {
+        get_replication = "GetReplication" (GetReplicationRequest) -> ReplicationStatus;
+        list_tail = "ListTail" (ListTailRequest) -> ListTailResponse;
+        import_tail = "ImportTail" (ImportTailRequest) -> ImportTailResponse;
+        reseed = "Reseed" (ReseedRequest) -> ReplicationStatus;
+        list_cluster_trail = "ListClusterTrail" (ListClusterTrailRequest) -> ListClusterTrailResponse;
+        get_hand_over = "GetHandOver" (GetHandOverRequest) -> HandOver;
+        deliver_hand_over = "DeliverHandOver" (DeliverHandOverRequest) -> ReplicationStatus;
     }
     config_service_server::ConfigService {
         get_config = "GetConfig" (GetConfigRequest) -> Config;

@@ -5,6 +5,8 @@ extern crate meshkit_api_client as api_client;
 
 mod calls;
 mod fake;
+mod fake_regions;
 mod http3;
+mod regions;
 mod released;
 mod tls;

@@ -1,0 +1,205 @@
+//! Builds a client from a context, or from endpoints and a connector.
+
+use std::{path::PathBuf, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use secrecy::{ExposeSecret as _, SecretString};
+use tonic::metadata::MetadataValue;
+
+use super::{Client, Shared, Token, bearer};
+use crate::{
+    Connect, Consistency, Context, Endpoint, Entropy, Error, Result, SystemEntropy, TlsConnect, Transport,
+    context::Credential,
+    pool::Pool,
+    routing::{Directory, RoutingFile},
+    tls::Pem,
+};
+
+/// Makes a [`Client`] where a [`Context`] is not enough.
+pub struct Builder {
+    endpoints: Vec<Endpoint>,
+    connector: Arc<dyn Connect>,
+    transport: Transport,
+    credential: Credential,
+    timeout: Duration,
+    connect_timeout: Duration,
+    attempt_timeout: Duration,
+    consistency: Consistency,
+    entropy: Arc<dyn Entropy>,
+    user_agent: String,
+    traceparent: Option<String>,
+    routing_file: Option<RoutingFile>,
+}
+
+impl Client {
+    /// Starts from endpoints and a connector of one's own.
+    pub fn builder(endpoints: Vec<Endpoint>, connector: Arc<dyn Connect>) -> Builder {
+        Builder {
+            endpoints,
+            connector,
+            transport: Transport::Auto,
+            credential: Credential::None,
+            timeout: Self::TIMEOUT,
+            connect_timeout: Duration::from_secs(2),
+            attempt_timeout: Duration::from_secs(4),
+            consistency: Consistency::Default,
+            entropy: Arc::new(SystemEntropy),
+            user_agent: concat!("meshkit-sdk/", env!("CARGO_PKG_VERSION")).to_owned(),
+            traceparent: None,
+            routing_file: None,
+        }
+    }
+}
+
+impl Builder {
+    /// Endpoints, TLS, credential and limits of `context`.
+    ///
+    /// # Errors
+    /// `invalid_argument` where the context names no endpoint, or its files cannot be read or used.
+    pub fn from_context(context: &Context) -> Result<Self> {
+        let endpoints = context.require_endpoints()?;
+        let ca = context.read_ca()?;
+        if ca.is_none() && endpoints.iter().any(Endpoint::is_tls) {
+            return Err(Error::invalid(
+                "the context names no `ca`, so no server can be verified",
+                "set `ca` in the context, MESH_CA or --ca to the mesh's CA certificate (PEM)",
+            ));
+        }
+        let routing_file = RoutingFile::beside(context, ca.as_deref().unwrap_or_default());
+        let identity = context.read_identity()?;
+        let (cert, key) = match context.credential() {
+            Credential::Certificate { cert, key } => (Some(cert.as_path()), Some(key.as_path())),
+            Credential::None | Credential::Token(_) | Credential::TokenFile(_) => (None, None),
+        };
+        let identity = identity.as_ref().map(|(cert_pem, key_pem)| {
+            let key_pem = key_pem.expose_secret().as_bytes();
+            (Pem::new("cert", cert_pem).at(cert), Pem::new("key", key_pem).at(key))
+        });
+        let ca = ca
+            .as_deref()
+            .map(|pem| Pem::new("ca", pem).at(context.ca().value.as_deref()));
+        let connector = TlsConnect::of_files(ca, identity)?;
+        let mut builder = Client::builder(endpoints, Arc::new(connector));
+        builder.credential = context.credential().clone();
+        builder.timeout = context.timeout();
+        builder.transport = context.transport().value;
+        builder.routing_file = routing_file;
+        Ok(builder)
+    }
+
+    /// Which protocol to speak; the best that both sides can otherwise.
+    ///
+    /// With [`Transport::Auto`], HTTP/3 and HTTP/2 are raced when a node is first spoken to; where nothing comes back over
+    /// UDP, that costs 240 ms once, and HTTP/2 is spoken for three minutes before HTTP/3 is tried again, beside the calls.
+    #[must_use]
+    pub fn transport(mut self, transport: Transport) -> Self {
+        self.transport = transport;
+        self
+    }
+
+    /// Sends `token` as the bearer of every call.
+    #[must_use]
+    pub fn token(mut self, token: SecretString) -> Self {
+        self.credential = Credential::Token(token);
+        self
+    }
+
+    /// The limit of a call that states none; 10 s otherwise.
+    #[must_use]
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout;
+        self
+    }
+
+    /// How long one attempt to connect may take; 2 s otherwise.
+    #[must_use]
+    pub fn connect_timeout(mut self, timeout: Duration) -> Self {
+        self.connect_timeout = timeout;
+        self
+    }
+
+    /// How long one request may stay unanswered before another node is asked; 4 s otherwise.
+    #[must_use]
+    pub fn attempt_timeout(mut self, timeout: Duration) -> Self {
+        self.attempt_timeout = timeout;
+        self
+    }
+
+    /// How fresh reads must be that do not say; the server's default (linearizable) otherwise.
+    #[must_use]
+    pub fn consistency(mut self, consistency: Consistency) -> Self {
+        self.consistency = consistency;
+        self
+    }
+
+    /// Randomness and wall time; the operating system's otherwise.
+    #[must_use]
+    pub fn entropy(mut self, entropy: Arc<dyn Entropy>) -> Self {
+        self.entropy = entropy;
+        self
+    }
+
+    /// The program's name and version, for the server's logs.
+    #[must_use]
+    pub fn user_agent(mut self, user_agent: &str) -> Self {
+        user_agent.clone_into(&mut self.user_agent);
+        self
+    }
+
+    /// Sends `traceparent` (W3C Trace Context) with every call, so that the nodes' work becomes part of the caller's trace.
+    #[must_use]
+    pub fn traceparent(mut self, traceparent: &str) -> Self {
+        self.traceparent = Some(traceparent.to_owned());
+        self
+    }
+
+    /// Sets the file that keeps the endpoints of all clusters across restarts; `None` keeps them in memory only.
+    ///
+    /// The default is `<context file>.routing`. It is written once the mesh sends a routing table.
+    #[must_use]
+    pub fn routing_file(mut self, path: Option<PathBuf>) -> Self {
+        self.routing_file = path.map(RoutingFile::at);
+        self
+    }
+
+    /// The client. Connects when first used.
+    ///
+    /// # Errors
+    /// `invalid_argument` where there is no endpoint, or the token cannot be read or sent.
+    pub fn build(self) -> Result<Client> {
+        if self.endpoints.is_empty() {
+            return Err(crate::context::no_endpoints());
+        }
+        let credential = match self.credential {
+            Credential::None | Credential::Certificate { .. } => Token::None,
+            Credential::Token(token) => Token::Fixed(bearer(&token)?),
+            Credential::TokenFile(path) => {
+                let last = Arc::new(Mutex::new(bearer(&crate::context::read_token(&path)?)?));
+                Token::File { path, last }
+            }
+        };
+        let user_agent = MetadataValue::try_from(self.user_agent.as_str())
+            .map_err(|_| Error::invalid("the user agent is not ASCII", ""))?;
+        let traceparent = self.traceparent.as_deref().map(MetadataValue::try_from).transpose();
+        let traceparent = traceparent.map_err(|_| Error::invalid("the traceparent is not ASCII", ""))?;
+        Ok(Client {
+            shared: Arc::new(Shared {
+                directory: Arc::new(Directory::new(self.endpoints.clone(), self.routing_file)),
+                endpoints: self.endpoints,
+                pool: Arc::new(Pool::new(self.connector, self.transport)),
+                transport: self.transport,
+                credential,
+                timeout: self.timeout,
+                connect_timeout: self.connect_timeout,
+                attempt_timeout: self.attempt_timeout,
+                consistency: self.consistency,
+                entropy: self.entropy,
+                user_agent,
+                traceparent,
+                pinned: None,
+                recent: Arc::default(),
+                staleness: Arc::default(),
+            }),
+        })
+    }
+}

@@ -1,0 +1,153 @@
+//! Probes: small requests that find a live node and fetch its routing table.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures::{FutureExt as _, StreamExt as _, future::select_ok, stream::FuturesUnordered};
+use proto::{
+    codec::Wire as _,
+    v1::{CanIRequest, Status},
+};
+use tokio::time::Instant;
+
+use super::{
+    Client, Shared,
+    attempt::{self, Failed},
+};
+use crate::{
+    Answer, CallOptions, Consistency, Endpoint, Error, Method, Result,
+    error::Attempt,
+    methods::{CanI, GetStatus, Rpc},
+    routing::ProbeInterval,
+};
+
+/// The head start of each endpoint over the next one.
+const STAGGER: Duration = Duration::from_millis(150);
+/// Probe rate while the active cluster does not serve a call.
+const SEARCH: ProbeInterval = ProbeInterval {
+    after_success: Duration::from_secs(1),
+    after_failure: Duration::from_secs(1),
+};
+/// Probe rate for a peer's report of the clusters that it reaches.
+const REPORT: ProbeInterval = ProbeInterval {
+    after_success: Duration::from_secs(15),
+    after_failure: Duration::from_secs(1),
+};
+
+impl Client {
+    /// Returns the clusters that responded to their last probe, and those that did not. Starts the probes that are due.
+    pub(crate) fn reachability(&self) -> (Vec<String>, Vec<String>) {
+        start(&self.shared, REPORT, None);
+        (self.shared.directory.probed(true), self.shared.directory.probed(false))
+    }
+}
+
+/// Asks the clusters other than `active` for their routing tables, in the background.
+pub(super) fn search(shared: &Arc<Shared>, active: &str) {
+    start(shared, SEARCH, Some(active));
+}
+
+/// Probes run in tasks of their own: a call with a short deadline still finds the way for the next one.
+fn start(shared: &Arc<Shared>, interval: ProbeInterval, except: Option<&str>) {
+    for cluster in shared.directory.begin_probes(interval, except) {
+        let shared = Arc::clone(shared);
+        tokio::spawn(async move {
+            let mut endpoints = shared.directory.table().endpoints_of(&cluster);
+            // Spreads the load, and gets past a node that is cut off from its cluster.
+            let first = shared.entropy.random() as usize % endpoints.len().max(1);
+            endpoints.rotate_left(first);
+            let reached = first_live(&shared, &endpoints).await.is_some();
+            shared.directory.end_probe(&cluster, reached);
+        });
+    }
+}
+
+/// Returns the first endpoint that responds. Earlier ones have a head start.
+pub(super) async fn first_live(shared: &Shared, endpoints: &[Endpoint]) -> Option<Endpoint> {
+    if endpoints.is_empty() {
+        return None;
+    }
+    let probes = endpoints.iter().zip(0..).map(|(endpoint, place)| {
+        async move {
+            tokio::time::sleep(STAGGER * place).await;
+            ping(shared, endpoint).await.map(|()| endpoint.clone())
+        }
+        .boxed()
+    });
+    select_ok(probes).await.ok().map(|(endpoint, _)| endpoint)
+}
+
+/// Succeeds if the endpoint responds and accepts the credential.
+pub(super) async fn ping(shared: &Shared, endpoint: &Endpoint) -> std::result::Result<(), Failed> {
+    let request = CanIRequest {
+        what: "mesh.read".to_owned(),
+    };
+    match send::<CanI>(shared, endpoint, request).await {
+        Ok(_) => Ok(()),
+        Err(Failed::Refused { error, broke: false }) if error.status() != tonic::Code::Unauthenticated => Ok(()),
+        Err(failed) => Err(failed),
+    }
+}
+
+/// Asks all known endpoints at once, until one is in `cluster` or names its endpoints.
+///
+/// # Errors
+/// `not_found` if the nodes that respond know no such cluster; otherwise the reason why none responded.
+pub(super) async fn locate(shared: &Shared, cluster: &str) -> Result<()> {
+    let is_located = || !shared.directory.table().endpoints_of(cluster).is_empty();
+    if is_located() {
+        return Ok(());
+    }
+    let endpoints = shared.directory.table().all_endpoints();
+    let requests = endpoints
+        .iter()
+        .map(|endpoint| send::<GetStatus>(shared, endpoint, Default::default()).map(move |result| (endpoint, result)));
+    let mut requests: FuturesUnordered<_> = requests.collect();
+    let (mut attempts, mut refusal) = (Vec::new(), None);
+    while let Some((endpoint, result)) = requests.next().await {
+        match result {
+            Ok(answer) => {
+                // A cluster that is alone or not seeded yet sends no table, but its status names it.
+                let own = Status::from_wire(answer.message).unwrap_or_default().cluster;
+                shared.directory.update(|table| table.place(endpoint, &own));
+                refusal = Some(unknown_cluster(shared, cluster));
+            }
+            Err(Failed::Refused { error, .. }) => refusal = refusal.or(Some(error)),
+            Err(Failed::NotConnected(why)) => attempts.push(Attempt {
+                endpoint: endpoint.to_string(),
+                why: why.to_string(),
+            }),
+        }
+        if is_located() {
+            return Ok(());
+        }
+    }
+    Err(refusal.unwrap_or_else(|| shared.cannot_connect(attempts)))
+}
+
+fn unknown_cluster(shared: &Shared, cluster: &str) -> Error {
+    let known = shared.directory.table().cluster_ids().join(", ");
+    Error::local(
+        "not_found",
+        tonic::Code::NotFound,
+        format!("cannot find an endpoint of cluster {cluster}: the known clusters are {known}"),
+        "see `mesh replication status`, or name one of its nodes with --endpoints",
+    )
+}
+
+async fn send<M: Method>(
+    shared: &Shared,
+    endpoint: &Endpoint,
+    request: M::Request,
+) -> std::result::Result<Answer<Bytes>, Failed> {
+    let options = CallOptions {
+        consistency: Some(Consistency::Local),
+        ..CallOptions::default()
+    };
+    let rpc = Rpc {
+        is_probe: true,
+        ..Rpc::of::<M>()
+    };
+    let deadline = Instant::now() + shared.connect_timeout;
+    attempt::send(shared, endpoint, rpc, &request.to_wire(), "", &options, deadline).await
+}

@@ -1,0 +1,304 @@
+//! Keeps a call aimed at the right cluster while the routing table changes. [`Route`] picks the node within it.
+
+use std::{future::pending, sync::Arc, time::Duration};
+
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use super::{
+    Shared,
+    attempt::Failed,
+    probe,
+    route::{Next, ROUNDS_MAX, Route},
+    scope::Scope,
+};
+use crate::{
+    CallOptions, Endpoint, Error, Meta, Method as _, Result,
+    connect::{ConnectError, Stage},
+    methods::{GetReplication, Rpc},
+};
+
+/// Other clusters are probed once a request has been unanswered for this long.
+const PROBE_AFTER: Duration = Duration::from_millis(400);
+
+/// The endpoints that responded last, at which the next calls start.
+#[derive(Clone, Default)]
+pub(super) struct Recent {
+    leader: Option<Endpoint>,
+    /// For reads of the active cluster, if the mesh has several.
+    active: Option<Endpoint>,
+    /// For all other reads.
+    other: Option<Endpoint>,
+}
+
+/// The destination of one call.
+pub(super) struct Target<'a> {
+    shared: &'a Arc<Shared>,
+    rpc: Rpc,
+    scope: Scope,
+    /// The active cluster that the call is aimed at; `None` in other scopes, and without a routing table.
+    active: Option<String>,
+    once: bool,
+    /// A live endpoint that a probe found while the last request hung.
+    live: Option<Endpoint>,
+    /// True if a follower named the next endpoint as its leader.
+    is_redirected: bool,
+    pub(super) route: Route,
+}
+
+impl<'a> Target<'a> {
+    /// `named` is the cluster that the request asks for. If its endpoints are unknown, any node forwards or refuses it.
+    pub(super) async fn new(
+        shared: &'a Arc<Shared>,
+        rpc: Rpc,
+        options: &CallOptions,
+        named: Option<&str>,
+        deadline: Instant,
+    ) -> Result<Self> {
+        let scope = match (&options.only, shared.pinned.as_deref().or(named)) {
+            (Some(endpoint), _) => Scope::Endpoint(endpoint.clone()),
+            (None, None) => Scope::of(rpc, options, shared.consistency),
+            (None, Some(id)) => match timeout_at(deadline, probe::locate(shared, id)).await {
+                Ok(Ok(())) => Scope::Cluster(id.to_owned()),
+                Ok(Err(_)) if shared.pinned.is_none() => Scope::Any,
+                Ok(Err(error)) => return Err(error),
+                Err(_) => {
+                    let detail = format!("cannot find an endpoint of cluster {id}: no node responded in time");
+                    return Err(Error::deadline(detail, "name one of its nodes with --endpoints"));
+                }
+            },
+        };
+        let mut target = Self {
+            shared,
+            rpc,
+            scope,
+            active: None,
+            once: options.once,
+            live: None,
+            is_redirected: false,
+            route: Route::new(&[], if options.once { 1 } else { ROUNDS_MAX }),
+        };
+        target.refresh();
+        Ok(target)
+    }
+
+    /// Reads the routing table again. Returns true if it names another active cluster.
+    fn refresh(&mut self) -> bool {
+        let table = self.shared.directory.table();
+        self.route.set_endpoints(self.scope.endpoints(&table));
+        let has_moved = self.scope == Scope::Active && table.active() != self.active.as_deref();
+        if has_moved {
+            self.active = table.active().map(str::to_owned);
+        }
+        has_moved
+    }
+
+    /// Returns the endpoint of the first attempt.
+    pub(super) fn start(&self) -> Result<Endpoint> {
+        let endpoints = self.route.endpoints();
+        // Without a table the leader may be a node that is not configured.
+        let is_open = !self.shared.directory.table().is_known() && !matches!(self.scope, Scope::Endpoint(_));
+        let recent = self.shared.recent.lock();
+        let leader = recent.leader.as_ref();
+        let leader = leader.filter(|leader| self.rpc.leader && (is_open || endpoints.contains(leader)));
+        let reader = if self.active.is_some() {
+            &recent.active
+        } else {
+            &recent.other
+        };
+        let reader = reader.as_ref().filter(|reader| endpoints.contains(reader));
+        let start = leader.or(reader).or(endpoints.first());
+        start.cloned().ok_or_else(crate::context::no_endpoints)
+    }
+
+    /// Runs one request to `endpoint`, and abandons it if a better endpoint is found while it hangs.
+    pub(super) async fn attempt<T>(
+        &mut self,
+        endpoint: &Endpoint,
+        deadline: Instant,
+        request: impl Future<Output = std::result::Result<T, Failed>>,
+    ) -> std::result::Result<T, Failed> {
+        if self.scope == (Scope::Home { is_change: true }) && !self.is_redirected {
+            self.check_home(endpoint, deadline)
+                .await
+                .map_err(Failed::NotConnected)?;
+        }
+        self.live = tokio::select! {
+            biased;
+            result = request => return result,
+            live = self.find_better(endpoint) => live,
+        };
+        Err(Failed::unconfirmed(format!("{endpoint} did not respond")))
+    }
+
+    /// Checks that a fallback endpoint is in the first endpoint's cluster: node ids repeat in every cluster.
+    async fn check_home(&self, endpoint: &Endpoint, deadline: Instant) -> std::result::Result<(), ConnectError> {
+        if !self.shared.endpoints.iter().skip(1).any(|other| other == endpoint) {
+            return Ok(());
+        }
+        let (stage, detail) = match timeout_at(deadline, Box::pin(probe::ping(self.shared, endpoint))).await {
+            Ok(Err(Failed::NotConnected(error))) => return Err(error),
+            Ok(Err(Failed::Refused { broke: true, .. })) | Err(_) => (Stage::Timeout, "no answer"),
+            Ok(_) if self.scope.endpoints(&self.shared.directory.table()).contains(endpoint) => return Ok(()),
+            Ok(_) => (Stage::Network, "not known to be in the cluster of the first endpoint"),
+        };
+        Err(ConnectError {
+            stage,
+            detail: detail.to_owned(),
+        })
+    }
+
+    /// Resolves with `None` if another cluster has become active, or with a live endpoint for a read that any node serves.
+    async fn find_better(&self, endpoint: &Endpoint) -> Option<Endpoint> {
+        let directory = &self.shared.directory;
+        if let Some(active) = &self.active {
+            sleep(PROBE_AFTER).await;
+            loop {
+                let changed = directory.changed.notified();
+                if directory.table().active() != Some(active) {
+                    return None;
+                }
+                probe::search(self.shared, active);
+                let _ = timeout(PROBE_AFTER, changed).await;
+            }
+        }
+        let spans_clusters = directory.table().is_known() || self.rpc.path == GetReplication::PATH;
+        if self.scope == Scope::Any && !self.rpc.mutation && !self.once && spans_clusters {
+            sleep(PROBE_AFTER).await;
+            // The endpoint itself goes first, so a node that is only slow keeps the request.
+            let mut endpoints = self.route.endpoints().to_vec();
+            endpoints.sort_by_key(|other| other != endpoint);
+            let live = Box::pin(probe::first_live(self.shared, &endpoints)).await;
+            if live.as_ref().is_some_and(|live| live != endpoint) {
+                return live;
+            }
+        }
+        pending().await
+    }
+
+    /// Records a response, or rejects it if a superseded cluster gave it.
+    pub(super) fn accept(&self, endpoint: &Endpoint, meta: &Meta) -> std::result::Result<(), Failed> {
+        if self.active.is_some() {
+            let directory = &self.shared.directory;
+            directory.update(|table| table.forget_if_standalone(endpoint));
+            let table = directory.table();
+            if let (Some(epoch), Some(known)) = (meta.epoch, table.epoch())
+                && epoch < known
+                && table.cluster_of(endpoint) != table.active()
+            {
+                return Err(Failed::unconfirmed(format!(
+                    "{endpoint} responded at epoch {epoch}, but the mesh is at epoch {known}"
+                )));
+            }
+        }
+        if let Some(age) = meta.staleness {
+            *self.shared.staleness.lock() = Some((meta.cluster.clone().unwrap_or_else(|| meta.endpoint.clone()), age));
+        }
+        let mut recent = self.shared.recent.lock();
+        if self.rpc.leader {
+            recent.leader = Some(endpoint.clone());
+        } else if self.active.is_some() {
+            recent.active = Some(endpoint.clone());
+        } else if !matches!(self.scope, Scope::Endpoint(_)) || self.shared.endpoints.contains(endpoint) {
+            recent.other = Some(endpoint.clone());
+        }
+        Ok(())
+    }
+
+    /// Stops starting mutations at `endpoint`.
+    pub(super) fn forget_leader(&self, endpoint: &Endpoint) {
+        self.shared.recent.lock().leader.take_if(|leader| leader == endpoint);
+    }
+
+    /// Returns the next step after a failure to connect.
+    pub(super) fn not_connected(&mut self, endpoint: &Endpoint, error: ConnectError) -> Next {
+        self.is_redirected = false;
+        self.forget_leader(endpoint);
+        if let Some(next) = self.follow_failover(endpoint) {
+            return next;
+        }
+        self.search(endpoint);
+        // Another cluster may take over before the deadline.
+        let has_standby = |active: &String| self.shared.directory.may_reach_other(active);
+        if !self.once && self.active.as_ref().is_some_and(has_standby) {
+            self.route.reset_rounds();
+        }
+        self.route.not_connected(endpoint, error, self.shared.entropy.as_ref())
+    }
+
+    /// Returns the next step after a refusal, or after the connection `broke`.
+    pub(super) fn refused(&mut self, endpoint: &Endpoint, error: &Error, broke: bool) -> Next {
+        self.forget_leader(endpoint);
+        let failover = self.follow_failover(endpoint);
+        let next = self.route.refused(endpoint, error, broke, self.shared.entropy.as_ref());
+        self.is_redirected = error.code() == "not_leader" && error.leader().is_some();
+        let is_not_active = error.code() == "not_active";
+        if next == Next::Stop || is_not_active && self.is_final_not_active(endpoint, error) {
+            return Next::Stop;
+        }
+        if broke || is_not_active || !self.is_redirected && matches!(error.code(), "unavailable" | "not_leader") {
+            self.search(endpoint);
+        }
+        let is_redirect = self.is_redirected || is_not_active && failover.is_some();
+        if self.once && !is_redirect {
+            return Next::Stop;
+        }
+        failover.or(self.live.take().map(at_once)).unwrap_or(next)
+    }
+
+    /// Returns true if the call may not leave the refusing cluster, and that cluster is not merely waiting for its lease.
+    fn is_final_not_active(&self, endpoint: &Endpoint, error: &Error) -> bool {
+        let is_bound = !matches!(self.scope, Scope::Active | Scope::Any);
+        is_bound && self.shared.directory.table().cluster_of(endpoint) != Some(&error.problem().active_cluster)
+    }
+
+    /// Returns the step to the new active cluster, if there is one and `endpoint` is not in it.
+    fn follow_failover(&mut self, endpoint: &Endpoint) -> Option<Next> {
+        let has_moved = self.refresh() && self.shared.directory.table().cluster_of(endpoint) != self.active.as_deref();
+        has_moved.then(|| self.start().ok().map(at_once))?
+    }
+
+    /// Probes the other clusters, and makes the next call start at another node than the one that failed.
+    fn search(&self, failed: &Endpoint) {
+        if let Some(active) = &self.active {
+            self.shared.recent.lock().active = Some(self.route.other(failed));
+            probe::search(self.shared, active);
+        }
+    }
+
+    /// Adds the next command to an outage's error, if the mesh has other clusters.
+    pub(super) fn explain(&self, error: Error) -> Error {
+        let is_outage = !error.is_remote() && matches!(error.code(), "unavailable" | "deadline_exceeded");
+        if !is_outage || self.shared.directory.table().cluster_ids().len() < 2 {
+            return error;
+        }
+        match (&self.scope, &self.active) {
+            (_, Some(active)) => error.with_hint(&format!(
+                "the active cluster {active} does not respond: see `mesh replication status`"
+            )),
+            (Scope::Home { .. }, None) => error
+                .with_hint("this request stays in the first endpoint's cluster: choose another with --in-cluster ID"),
+            (Scope::Active | Scope::Any | Scope::Cluster(_) | Scope::Endpoint(_), None) => error,
+        }
+    }
+}
+
+fn at_once(endpoint: Endpoint) -> Next {
+    Next::Ask {
+        endpoint,
+        delay: Duration::ZERO,
+    }
+}
+
+/// Makes the next read start at the endpoint after this one.
+pub(super) fn avoid(shared: &Shared, endpoint: &str) {
+    let after = |scope: Scope| {
+        let endpoints = scope.endpoints(&shared.directory.table());
+        let at = endpoints.iter().position(|known| known.to_string() == endpoint)?;
+        endpoints.get((at + 1) % endpoints.len()).cloned()
+    };
+    let active = after(Scope::Active);
+    let other = after(shared.pinned.clone().map_or(Scope::Any, Scope::Cluster));
+    let mut recent = shared.recent.lock();
+    recent.active = active.or(recent.active.take());
+    recent.other = other.or(recent.other.take());
+}

@@ -1,0 +1,106 @@
+//! The routing table on disk, so that a new process finds the other clusters while the configured one is down.
+//!
+//! The file is a cache, and no failure to read or write it fails a call. It holds a SHA-256 checksum, then the table.
+
+use std::{
+    fs::{self, File},
+    io::{self, Read as _, Write as _},
+    path::PathBuf,
+    sync::atomic::{AtomicU64, Ordering},
+};
+
+use aws_lc_rs::digest::{Digest, SHA256, SHA256_OUTPUT_LEN, digest};
+use prost::Message as _;
+
+use super::table::{Saved, recency};
+use crate::{Context, context::Origin};
+
+/// Part of the checksum, so that a file of another format is ignored.
+const FORMAT: &[u8] = b"meshkit routing 1";
+const BYTES_MAX: u64 = 256 * 1024;
+
+/// Keeps the temporary files of one process apart.
+static WRITES: AtomicU64 = AtomicU64::new(0);
+
+pub(crate) struct RoutingFile {
+    path: PathBuf,
+    /// The CA bundle. It is part of the checksum, so that the file of a mesh with another CA is ignored.
+    ca: Vec<u8>,
+    /// False if a flag or variable overrides the context's endpoints: one call elsewhere must not evict its table.
+    pub(super) replaces_other_mesh: bool,
+}
+
+impl RoutingFile {
+    pub(crate) fn at(path: PathBuf) -> Self {
+        Self {
+            path,
+            ca: Vec::new(),
+            replaces_other_mesh: true,
+        }
+    }
+
+    /// Returns `<context file>.routing`, or `None` if the context is not in a regular file.
+    pub(crate) fn beside(context: &Context, ca: &[u8]) -> Option<Self> {
+        let path = context.file().value.as_ref()?.canonicalize().ok();
+        let mut path = path.filter(|path| path.is_file())?.into_os_string();
+        path.push(".routing");
+        Some(Self {
+            path: path.into(),
+            ca: ca.to_vec(),
+            replaces_other_mesh: matches!(context.endpoints().origin, Origin::File { .. }),
+        })
+    }
+
+    pub(super) fn load(&self) -> Option<Saved> {
+        // Opening a named pipe would block.
+        if !self.path.is_file() {
+            return None;
+        }
+        let mut bytes = Vec::new();
+        File::open(&self.path)
+            .ok()?
+            .take(BYTES_MAX)
+            .read_to_end(&mut bytes)
+            .ok()?;
+        let (checksum, payload) = bytes.split_at_checked(SHA256_OUTPUT_LEN)?;
+        Saved::decode(payload)
+            .ok()
+            .filter(|_| self.checksum(payload).as_ref() == checksum)
+    }
+
+    /// Replaces the file, unless another process has stored a newer table. `None` removes it.
+    pub(super) fn store(&self, saved: Option<&Saved>) {
+        let result = match (saved, self.load()) {
+            (None, None) => Ok(()),
+            (None, Some(_)) => fs::remove_file(&self.path),
+            (Some(_), None) if !self.replaces_other_mesh && self.path.exists() => Ok(()),
+            (Some(new), Some(old))
+                if old.routing.root == new.routing.root && recency(&old.routing) > recency(&new.routing) =>
+            {
+                Ok(())
+            }
+            (Some(new), _) => self.replace(&new.encode_to_vec()),
+        };
+        if let Err(error) = result {
+            tracing::info!(path = %self.path.display(), %error, "cannot store the routing table");
+        }
+    }
+
+    fn replace(&self, payload: &[u8]) -> io::Result<()> {
+        let mut temporary = self.path.clone().into_os_string();
+        temporary.push(format!(
+            ".{}-{}.new",
+            std::process::id(),
+            WRITES.fetch_add(1, Ordering::Relaxed)
+        ));
+        // No sync: a call waits for this, and the checksum catches a torn file.
+        File::create_new(&temporary)
+            .and_then(|mut file| file.write_all(&[self.checksum(payload).as_ref(), payload].concat()))
+            .and_then(|()| fs::rename(&temporary, &self.path))
+            .inspect_err(|_| drop(fs::remove_file(&temporary)))
+    }
+
+    fn checksum(&self, payload: &[u8]) -> Digest {
+        digest(&SHA256, &[FORMAT, &self.ca, payload].concat())
+    }
+}

@@ -1,0 +1,320 @@
+//! The routing table, and the rules for accepting a newer one. No IO.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use proto::v1::{Problem, Routing, routing};
+
+use crate::Endpoint;
+
+const CLUSTERS_MAX: usize = 8;
+/// Maximum number of advertised endpoints that are kept per cluster.
+const ENDPOINTS_MAX: usize = 16;
+
+/// The part of a table that outlives the process.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct Saved {
+    #[prost(message, required, tag = "1")]
+    pub(super) routing: Routing,
+    /// Maps configured endpoints to their clusters.
+    #[prost(btree_map = "string, string", tag = "2")]
+    placed: BTreeMap<String, String>,
+}
+
+/// Maps clusters to endpoints. It stays empty if the mesh has one cluster.
+#[derive(Default)]
+pub(crate) struct Table {
+    configured: Vec<Endpoint>,
+    routing: Option<Routing>,
+    /// The usable endpoints of `routing`.
+    advertised: BTreeMap<String, Vec<Endpoint>>,
+    /// The cluster that last responded at a configured endpoint, which may be a load balancer.
+    placed: BTreeMap<Endpoint, String>,
+    /// Configured endpoints that had no table to send: their cluster is not seeded yet, or the mesh was replaced.
+    standalone: BTreeSet<Endpoint>,
+}
+
+/// Returns the key that orders the tables of one mesh.
+pub(super) fn recency(routing: &Routing) -> (u64, u32, bool, u64) {
+    (
+        routing.epoch,
+        routing.turn,
+        !routing.active.is_empty(),
+        routing.revision,
+    )
+}
+
+impl Table {
+    pub(super) fn new(configured: Vec<Endpoint>) -> Self {
+        Self {
+            configured,
+            ..Self::default()
+        }
+    }
+
+    /// Adopts a saved table. Returns false if it names none of the configured endpoints, and so may be another mesh's.
+    pub(super) fn restore(&mut self, saved: Saved) -> bool {
+        self.adopt(saved.routing, self.configured.iter().all(Endpoint::is_plain_loopback));
+        for endpoint in &self.configured {
+            if let Some(cluster) = saved.placed.get(&endpoint.to_string()) {
+                self.placed.insert(endpoint.clone(), cluster.clone());
+            }
+        }
+        let is_related = self.configured.iter().any(|known| self.cluster_of(known).is_some());
+        if !is_related {
+            self.forget();
+        }
+        is_related
+    }
+
+    pub(super) fn saved(&self) -> Option<Saved> {
+        let placed = self
+            .placed
+            .iter()
+            .map(|(endpoint, id)| (endpoint.to_string(), id.clone()));
+        Some(Saved {
+            routing: self.routing.clone()?,
+            placed: placed.collect(),
+        })
+    }
+
+    /// Takes the table that `from` sent, unless it is older than the known one. Returns true if anything changed.
+    pub(crate) fn learn(&mut self, from: &Endpoint, routing: Routing) -> bool {
+        let is_other_mesh = |known: &Routing| known.root != routing.root && !known.root.is_empty();
+        if self.routing.as_ref().is_some_and(is_other_mesh) {
+            // Only the configured endpoints define which mesh the caller means.
+            if routing.root.is_empty() || !self.configured.contains(from) {
+                return false;
+            }
+            self.forget();
+        }
+        self.standalone.remove(from);
+        let is_placed = self.place(from, &routing.answered_by);
+        let is_newer = self
+            .routing
+            .as_ref()
+            .is_none_or(|known| recency(&routing) > recency(known));
+        if is_newer {
+            self.adopt(routing, from.is_plain_loopback());
+        }
+        is_newer || is_placed
+    }
+
+    /// Takes the active cluster from a `not_active` refusal of a later epoch. Returns true if anything changed.
+    pub(crate) fn learn_from_refusal(&mut self, from: &Endpoint, problem: &Problem) -> bool {
+        let is_newer = self.routing.as_ref().is_none_or(|known| problem.epoch > known.epoch);
+        if !is_newer || problem.active_cluster.is_empty() || problem.endpoints.is_empty() {
+            return false;
+        }
+        let known = self.routing.take().unwrap_or_default();
+        let mut clusters = vec![routing::Cluster {
+            id: problem.active_cluster.clone(),
+            endpoints: problem.endpoints.clone(),
+        }];
+        clusters.extend(
+            known
+                .clusters
+                .into_iter()
+                .filter(|other| other.id != problem.active_cluster),
+        );
+        let routing = Routing {
+            root: known.root,
+            epoch: problem.epoch,
+            active: problem.active_cluster.clone(),
+            clusters,
+            ..Routing::default()
+        };
+        self.adopt(routing, from.is_plain_loopback());
+        true
+    }
+
+    /// Records the cluster behind a configured endpoint. Returns true if that is new.
+    pub(crate) fn place(&mut self, endpoint: &Endpoint, cluster: &str) -> bool {
+        let is_new =
+            !cluster.is_empty() && self.configured.contains(endpoint) && self.cluster_of(endpoint) != Some(cluster);
+        if is_new {
+            self.placed.insert(endpoint.clone(), cluster.to_owned());
+        }
+        is_new
+    }
+
+    /// Records that `from` was asked for its table and sent none. Returns true if that is new.
+    pub(crate) fn mark_standalone(&mut self, from: &Endpoint) -> bool {
+        self.routing.is_some() && self.configured.contains(from) && self.standalone.insert(from.clone())
+    }
+
+    /// Drops the table if an endpoint without one acted as the active cluster: the mesh was replaced. Returns true if so.
+    pub(crate) fn forget_if_standalone(&mut self, endpoint: &Endpoint) -> bool {
+        let is_standalone = self.standalone.contains(endpoint);
+        if is_standalone {
+            self.forget();
+        }
+        is_standalone
+    }
+
+    fn forget(&mut self) {
+        *self = Self::new(std::mem::take(&mut self.configured));
+    }
+
+    fn adopt(&mut self, mut routing: Routing, allows_plain: bool) {
+        routing.clusters.truncate(CLUSTERS_MAX);
+        self.advertised.clear();
+        for cluster in &mut routing.clusters {
+            let parsed = cluster
+                .endpoints
+                .iter()
+                .filter_map(|text| text.parse::<Endpoint>().ok());
+            // A table must not move the token out of TLS.
+            let usable = parsed.filter(|endpoint| endpoint.is_tls() || allows_plain);
+            let endpoints: Vec<Endpoint> = usable.take(ENDPOINTS_MAX).collect();
+            cluster.endpoints = endpoints.iter().map(Endpoint::to_string).collect();
+            self.advertised.insert(cluster.id.clone(), endpoints);
+        }
+        self.routing = Some(routing);
+    }
+
+    /// Returns true once a table has been received.
+    pub(crate) fn is_known(&self) -> bool {
+        self.routing.is_some()
+    }
+
+    /// Returns the version to send to `endpoint`. 0 asks for the table, which also names the endpoint's cluster.
+    pub(crate) fn version_for(&self, endpoint: &Endpoint) -> u64 {
+        let known = self.routing.as_ref().filter(|_| !self.is_unplaced(endpoint));
+        known.map_or(0, |routing| routing.version)
+    }
+
+    pub(crate) fn epoch(&self) -> Option<u64> {
+        self.routing.as_ref().map(|routing| routing.epoch)
+    }
+
+    pub(crate) fn active(&self) -> Option<&str> {
+        Some(self.routing.as_ref()?.active.as_str()).filter(|id| !id.is_empty())
+    }
+
+    pub(crate) fn cluster_ids(&self) -> Vec<String> {
+        let ids: BTreeSet<&String> = self.advertised.keys().chain(self.placed.values()).collect();
+        ids.into_iter().cloned().collect()
+    }
+
+    pub(crate) fn cluster_of(&self, endpoint: &Endpoint) -> Option<&str> {
+        let advertised = || Some(self.advertised.iter().find(|(_, all)| all.contains(endpoint))?.0);
+        self.placed.get(endpoint).or_else(advertised).map(String::as_str)
+    }
+
+    fn is_unplaced(&self, endpoint: &Endpoint) -> bool {
+        self.cluster_of(endpoint).is_none() || self.standalone.contains(endpoint)
+    }
+
+    /// Returns the endpoints of one cluster, configured ones first.
+    pub(crate) fn endpoints_of(&self, cluster: &str) -> Vec<Endpoint> {
+        let all = self
+            .configured
+            .iter()
+            .chain(self.advertised.get(cluster).into_iter().flatten());
+        distinct(all.filter(|endpoint| self.cluster_of(endpoint) == Some(cluster)))
+    }
+
+    /// Returns the endpoints of the active cluster, then the configured ones whose cluster is unknown.
+    pub(crate) fn active_endpoints(&self) -> Vec<Endpoint> {
+        let known = self.active().map(|id| self.endpoints_of(id)).unwrap_or_default();
+        if known.is_empty() {
+            return self.all_endpoints();
+        }
+        distinct(
+            known
+                .iter()
+                .chain(self.configured.iter().filter(|other| self.is_unplaced(other))),
+        )
+    }
+
+    /// Returns the configured endpoints, except those known to be in another cluster than the first.
+    ///
+    /// If the first one's cluster is unknown, the next known cluster stands in for it, unless `is_strict`.
+    pub(crate) fn home_endpoints(&self, is_strict: bool) -> Vec<Endpoint> {
+        let mut deciding = self.configured.iter().take(if is_strict { 1 } else { usize::MAX });
+        let home = deciding.find_map(|endpoint| self.cluster_of(endpoint));
+        let is_home = |endpoint: &&Endpoint| {
+            self.advertised.len() < 2 || self.cluster_of(endpoint).is_none_or(|id| Some(id) == home)
+        };
+        self.configured.iter().filter(is_home).cloned().collect()
+    }
+
+    /// Returns the configured endpoints, then the active cluster's, then all others.
+    pub(crate) fn all_endpoints(&self) -> Vec<Endpoint> {
+        let active = self.active().and_then(|id| self.advertised.get(id));
+        distinct(
+            self.configured
+                .iter()
+                .chain(active.into_iter().chain(self.advertised.values()).flatten()),
+        )
+    }
+}
+
+fn distinct<'a>(endpoints: impl Iterator<Item = &'a Endpoint>) -> Vec<Endpoint> {
+    let mut kept = Vec::new();
+    for endpoint in endpoints {
+        if !kept.contains(endpoint) {
+            kept.push(endpoint.clone());
+        }
+    }
+    kept
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn endpoint(host: &str) -> Endpoint {
+        format!("{host}:1").parse().unwrap()
+    }
+
+    fn routing(root: &str, epoch: u64, turn: u32, active: &str) -> Routing {
+        let cluster = |id: &str| routing::Cluster {
+            id: id.into(),
+            endpoints: vec![
+                "http://127.0.0.1:1".into(),
+                "no endpoint".into(),
+                format!("https://{id}:1"),
+            ],
+        };
+        Routing {
+            root: root.into(),
+            epoch,
+            turn,
+            active: active.into(),
+            clusters: vec![cluster("a"), cluster("b")],
+            answered_by: "a".into(),
+            ..Routing::default()
+        }
+    }
+
+    #[test]
+    fn older_terms_and_other_meshes_do_not_replace_the_table() {
+        let mut table = Table::new(vec![endpoint("a")]);
+        for (from, offered, active) in [
+            ("a", routing("r1", 1, 1, "b"), "b"),
+            ("a", routing("r1", 1, 0, "a"), "b"),
+            ("b", routing("r1", 1025, 0, "a"), "a"),
+            ("b", routing("r1", 1, 9, "b"), "a"),
+            ("b", routing("r1", 1025, 0, ""), "a"),
+            ("b", routing("r2", 9999, 0, "b"), "a"),
+            // The configured endpoint itself now serves another mesh.
+            ("a", routing("r2", 1, 0, "b"), "b"),
+        ] {
+            table.learn(&endpoint(from), offered.clone());
+            assert_eq!(table.active(), Some(active), "{offered:?}");
+        }
+    }
+
+    #[test]
+    fn load_balancer_is_preferred_and_plaintext_endpoints_are_dropped() {
+        let balancer = endpoint("balancer");
+        let mut table = Table::new(vec![balancer.clone()]);
+        table.learn(&balancer, routing("r1", 1, 0, "a"));
+        assert_eq!(table.active_endpoints(), [balancer.clone(), endpoint("a")]);
+        table.learn(&balancer, routing("r1", 1, 1, "b"));
+        assert_eq!(table.active_endpoints(), [endpoint("b")]);
+        assert!(Table::new(vec![balancer]).restore(table.saved().unwrap()));
+        assert!(!Table::new(vec![endpoint("other")]).restore(table.saved().unwrap()));
+    }
+}
