@@ -1,0 +1,72 @@
+//! Applies probes to a [`Ballot`]. A cluster's leader and the witness share this.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use statemachine::record::{Voter, VoterVersion};
+use statemachine::{ClusterId, Epoch, Term};
+
+use crate::ballot::{Ballot, Claim, Denial, PROMISE};
+use crate::wire::fencing::{Motion, VoterReport};
+
+/// Maximum number of reporters that an uninformed voter remembers.
+const HEARD_MAX: usize = 64;
+
+/// A voter, with the facts that it passes on to others.
+#[derive(Debug)]
+pub(crate) struct Elector {
+    pub ballot: Ballot,
+    /// The active cluster of the highest known term.
+    pub active: Option<ClusterId>,
+    /// The informed voters that have reported while this one is uninformed.
+    heard: BTreeSet<Voter>,
+}
+
+impl Elector {
+    pub fn new(ballot: Ballot, active: Option<ClusterId>) -> Self {
+        let heard = BTreeSet::new();
+        Self { ballot, active, heard }
+    }
+
+    /// Records a committed term.
+    pub fn observe(&mut self, term: Term, version: VoterVersion, active: Option<&ClusterId>) {
+        if term > self.ballot.known.term {
+            self.active = active.cloned();
+        }
+        self.ballot.observe(term, version);
+    }
+
+    /// Merges another voter's report.
+    pub fn hear(&mut self, from: &Voter, report: &VoterReport) {
+        self.observe(report.known.term, report.known.version, report.active.as_ref());
+        self.ballot.learn(&report.known);
+        if report.informed && !self.ballot.informed && self.heard.len() < HEARD_MAX {
+            self.heard.insert(from.clone());
+        }
+    }
+
+    /// Lets a voter that lost its state take part again, once all of `others` have reported.
+    pub fn rejoin(&mut self, mut others: impl Iterator<Item = Voter>) {
+        self.ballot.informed |= others.all(|other| self.heard.contains(&other));
+    }
+
+    /// Decides a motion. See [`Ballot::renew`] for `stored`.
+    pub fn decide(&mut self, claim: &Claim, motion: Motion, stored: Epoch, now: Duration) -> Result<(), Denial> {
+        match motion {
+            Motion::None => Ok(()),
+            Motion::Renew => self.ballot.renew(claim, stored, now),
+            Motion::PreVote(bid) => self.ballot.pre_vote(claim, bid, now),
+            Motion::Vote(bid, epoch) => self.ballot.vote(claim, bid, epoch, now),
+        }
+    }
+
+    pub fn report(&self, now: Duration) -> VoterReport {
+        let promise = self.ballot.promise.as_ref();
+        VoterReport {
+            known: self.ballot.known,
+            active: self.active.clone(),
+            informed: self.ballot.informed,
+            promise: promise.map(|promise| (promise.holder.clone(), (now + PROMISE).saturating_sub(promise.until))),
+        }
+    }
+}

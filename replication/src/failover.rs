@@ -1,0 +1,71 @@
+//! Changes the active cluster: by a planned hand-over (`preflight`, `planned`, `successor`), or in an `emergency`.
+
+mod assessment;
+mod consequences;
+mod emergency;
+mod planned;
+mod preflight;
+mod status;
+mod successor;
+
+use std::sync::Arc;
+
+use futures::future::join;
+use raft::Error;
+use statemachine::{Answer, ClusterId, Outcome, Rejection};
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+pub use self::assessment::Assessment;
+pub use self::emergency::TakeOver;
+pub(crate) use self::status::Status;
+use crate::context::Context;
+use crate::fencing::Fencing;
+use crate::wire::fencing::{Request, Response};
+
+/// One node's part in failovers.
+pub(crate) struct Failover {
+    ctx: Arc<Context>,
+    pub fencing: Fencing,
+    /// Held during an emergency promotion.
+    takeover: Mutex<()>,
+}
+
+impl Failover {
+    pub fn new(fencing: Fencing) -> Self {
+        Self {
+            ctx: fencing.ctx.clone(),
+            fencing,
+            takeover: Mutex::new(()),
+        }
+    }
+
+    /// Runs fencing and the controller of planned failovers until it is dropped.
+    pub async fn run(&self) {
+        join(Box::pin(self.fencing.run()), Box::pin(self.control())).await;
+    }
+
+    /// Serves another cluster's request. Only the leader can.
+    pub async fn serve(&self, from: &ClusterId, request: Request, deadline: Instant) -> Result<Response, Error> {
+        if from == self.ctx.own() {
+            return Err(Error::unavailable(format!("the caller also has the cluster id {from}")));
+        }
+        Ok(match request {
+            Request::Probe(probe) => Response::Probe(self.fencing.serve_probe(from, *probe, deadline).await?.into()),
+            Request::Inspect(credential) => Response::Inspect(self.readiness(from, credential, deadline).await?.into()),
+            Request::Reach(position) => self.reach(position, deadline).await?,
+        })
+    }
+}
+
+/// Returns the rejection of a command, whether or not it took a revision.
+fn rejection(answer: &Answer) -> Option<Rejection> {
+    match answer {
+        Answer::Refused(rejection) => Some(rejection.clone()),
+        Answer::Recorded(recorded) => match &recorded.unit.outcome {
+            Outcome::Rejected(rejection) => Some(rejection.clone()),
+            Outcome::Applied { .. } | Outcome::Replayed { .. } | Outcome::Staged { .. } => None,
+        },
+        _ => None,
+    }
+}

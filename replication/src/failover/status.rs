@@ -1,0 +1,248 @@
+//! The parts of `mesh replication status` that come from the latest probes. It makes no call.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use proto::v1::replication_status::Witness;
+use statemachine::record::{self, ClusterPhase, Voter};
+use statemachine::{ClusterId, Role, State};
+
+use super::Failover;
+use super::emergency::Authority;
+use crate::fencing::{Denial, Session, has_majority, is_recovered, voter_config};
+
+/// Fencing, as one node sees it.
+#[derive(Debug, Default)]
+pub(crate) struct Status {
+    /// The reason why a configured lease is not in force or not held.
+    pub fencing_note: String,
+    pub witness: Option<Witness>,
+    /// For each cluster that is not the active one: true if it can take over, and the reason.
+    pub takeover: BTreeMap<ClusterId, (bool, String)>,
+}
+
+/// A leader's knowledge at one instant.
+struct Observer<'a> {
+    failover: &'a Failover,
+    session: &'a Session,
+    state: &'a State,
+    now: Duration,
+}
+
+impl Failover {
+    pub fn status(&self) -> Status {
+        let status = self.fencing.read_session(|session, state, now| {
+            Observer {
+                failover: self,
+                session,
+                state,
+                now,
+            }
+            .status()
+        });
+        status.unwrap_or_else(|| {
+            let view = self.ctx.raft.view();
+            let why = || "unknown: this cluster's leader does not respond".to_owned();
+            Status {
+                fencing_note: too_few_voters(view.state()).unwrap_or_default(),
+                witness: view.state().mesh.witness().map(|address| Witness {
+                    address: address.to_owned(),
+                    last_contact: None,
+                    why: why(),
+                }),
+                takeover: self
+                    .candidates(view.state())
+                    .map(|id| (id.clone(), (false, why())))
+                    .collect(),
+            }
+        })
+    }
+
+    /// Returns the feature level that each other cluster last reported.
+    pub fn feature_levels(&self) -> Vec<(ClusterId, u32)> {
+        let levels = self.fencing.read_session(|session, _, _| {
+            let reports = session
+                .contacts
+                .values()
+                .filter_map(|contact| contact.reply.as_ref()?.0.cluster.as_ref());
+            reports
+                .map(|report| (report.claim.cluster.clone(), report.level))
+                .collect()
+        });
+        levels.unwrap_or_default()
+    }
+
+    fn candidates<'a>(&'a self, state: &'a State) -> impl Iterator<Item = &'a ClusterId> {
+        let enrolled = state
+            .mesh
+            .topology()
+            .into_iter()
+            .flat_map(|topology| topology.clusters.keys());
+        let fenced = (state.role() == Role::Fenced).then(|| self.ctx.own());
+        enrolled
+            .filter(|id| Some(*id) != state.mesh.active_cluster())
+            .chain(fenced)
+    }
+}
+
+fn too_few_voters(state: &State) -> Option<String> {
+    let active = state.mesh.cluster(state.mesh.active_cluster()?)?;
+    let is_short = active.spec.fencing == record::Fencing::Lease && state.mesh.wanted_voters().is_empty();
+    is_short.then(|| "the lease is not in force: it needs a seeded passive cluster or a witness".to_owned())
+}
+
+impl Observer<'_> {
+    fn status(&self) -> Status {
+        let takeover = self.failover.candidates(self.state).map(|id| {
+            let verdict = self
+                .takeover(id)
+                .map_or_else(|why| (false, why), |how| (true, how.to_owned()));
+            (id.clone(), verdict)
+        });
+        Status {
+            fencing_note: self.fencing_note().unwrap_or_default(),
+            witness: self.state.mesh.witness().map(|address| self.witness(address)),
+            takeover: takeover.collect(),
+        }
+    }
+
+    /// Returns the reason why another voter does not take part.
+    fn obstacle(&self, voter: &Voter) -> Option<String> {
+        if *voter == self.failover.fencing.own() {
+            return None;
+        }
+        let error = self
+            .session
+            .contacts
+            .get(voter)
+            .and_then(|contact| contact.error.clone());
+        error.or_else(|| match self.session.recent_reply(voter, self.now) {
+            None => Some("no contact yet".to_owned()),
+            Some(reply) if !reply.voter.informed => Some(Denial::Uninformed.to_string()),
+            Some(reply) => reply
+                .verdict
+                .err()
+                .filter(|_| self.state.role() == Role::Active)
+                .map(|denial| denial.to_string()),
+        })
+    }
+
+    /// Returns the obstacles of a set of voters, each after a semicolon.
+    fn obstacles(&self, voters: &BTreeSet<Voter>) -> String {
+        voters
+            .iter()
+            .filter_map(|voter| Some(format!("; {voter}: {}", self.obstacle(voter)?)))
+            .collect()
+    }
+
+    fn witness(&self, address: &str) -> Witness {
+        let voter = Voter::Witness(address.to_owned());
+        let reply = self
+            .session
+            .contacts
+            .get(&voter)
+            .and_then(|contact| contact.reply.as_ref());
+        let age_ms = reply.map(|(_, at)| self.now.saturating_sub(*at).as_millis() as u64);
+        Witness {
+            address: address.to_owned(),
+            last_contact: age_ms
+                .map(|age_ms| api_records::time(self.failover.ctx.clock.wall_ms().saturating_sub(age_ms))),
+            why: self.obstacle(&voter).unwrap_or_default(),
+        }
+    }
+
+    fn fencing_note(&self) -> Option<String> {
+        let (voters, wanted) = (voter_config(self.state), self.state.mesh.wanted_voters());
+        let (note, concerned) = if self.state.role() == Role::Active && !self.failover.ctx.raft.may_serve() {
+            let note = if voters.current.is_empty() {
+                "this cluster has reached no other since it started"
+            } else {
+                "this cluster holds no lease"
+            };
+            (note, self.failover.fencing.parties())
+        } else if voters.next.is_some() {
+            ("the voters are changing", voters.sets().flatten().cloned().collect())
+        } else if wanted == voters.current {
+            return too_few_voters(self.state);
+        } else if voters.is_empty() {
+            (
+                "the lease is not in force until a majority of its voters responds",
+                wanted,
+            )
+        } else {
+            ("the old voters stay until a majority of the new ones responds", wanted)
+        };
+        Some(format!("{note}{}", self.obstacles(&concerned)))
+    }
+
+    /// Returns the way in which a cluster can take over, or the reason why it cannot.
+    fn takeover(&self, id: &ClusterId) -> Result<&'static str, String> {
+        let (mesh, fencing, voter) = (&self.state.mesh, &self.failover.fencing, Voter::Cluster(id.clone()));
+        if mesh
+            .cluster(id)
+            .is_some_and(|cluster| cluster.state == ClusterPhase::Maintenance)
+        {
+            return Err("in maintenance".to_owned());
+        }
+        let report_of = |party: &Voter| {
+            let responds = self.session.contacts.get(party)?.error.is_none();
+            self.session
+                .recent_reply(party, self.now)?
+                .cluster
+                .clone()
+                .filter(|_| responds)
+        };
+        let is_served = self
+            .session
+            .contacts
+            .keys()
+            .filter_map(report_of)
+            .any(|report| report.serving);
+        let report = match voter == fencing.own() {
+            true if !is_served => return self.emergency(),
+            true => fencing.cluster_report(self.state),
+            false => report_of(&voter).ok_or_else(|| self.obstacle(&voter).unwrap_or_default())?,
+        };
+        let progress = fencing
+            .stream
+            .progress(id)
+            .filter(|_| self.state.role() == Role::Active);
+        let lag_max = Duration::from_millis(mesh.settings().failover_lag_max_ms);
+        if report.role == Role::Empty || mesh.enrolled(id).is_none_or(|enrolled| !enrolled.seeded) {
+            Err("not seeded yet".to_owned())
+        } else if report.role != Role::Passive {
+            Err(format!("it is {}", report.role.word()))
+        } else if !report.health.is_good() {
+            Err(report.health.to_string())
+        } else if let Some(progress) = progress.filter(|progress| progress.lag.time > lag_max) {
+            Err(format!(
+                "{} s behind, more than `failover.lag_max`",
+                progress.lag.time.as_secs()
+            ))
+        } else if is_served || self.state.role() == Role::Active {
+            Ok("by a planned failover")
+        } else {
+            Ok("may lose writes")
+        }
+    }
+
+    fn emergency(&self) -> Result<&'static str, String> {
+        let (voters, ballot) = (voter_config(self.state), &self.session.elector.ballot);
+        let only_manually = |why: &str| Err(format!("only with `--fencing manual`{why}"));
+        if ballot.known.version > voters.version {
+            return only_manually("; it has missed a change of voters or an epoch");
+        }
+        if let Authority::Voters(sets) = Authority::of(voters, &self.failover.fencing.own()) {
+            if is_recovered(self.state) && !ballot.informed {
+                return only_manually(&self.obstacles(&voters.current));
+            }
+            if let Some(set) = sets
+                .iter()
+                .find(|set| !has_majority(set, |voter| self.obstacle(voter).is_none()))
+            {
+                return only_manually(&self.obstacles(set));
+            }
+        }
+        Ok("may lose writes")
+    }
+}

@@ -1,0 +1,213 @@
+use meshkit_replication::failover::TakeOver;
+use statemachine::cluster::{self, FenceCause};
+use statemachine::{Epoch, Role};
+use tokio::time::{Instant, sleep};
+
+use super::{assert_refused, at_most_one, emergency, overriding};
+use crate::world::{World, secs, soon};
+
+#[tokio::test(start_paused = true)]
+async fn promotion_waits_for_the_lease_and_the_old_active_returns_with_a_tail() {
+    let world = World::witnessed(1).await;
+    world.keeps_serving("a", 6).await;
+    world.isolate("a");
+    world.write("a", 3).await;
+    let started = Instant::now();
+    world
+        .checking(at_most_one, world.take_over("b", emergency()))
+        .await
+        .unwrap();
+    assert!(started.elapsed() < secs(7), "{:?}", started.elapsed());
+    assert_eq!(
+        (world.serving(), world.state("b").mesh.epoch()),
+        (vec!["b"], Epoch(1026))
+    );
+    assert_refused(world.take_over("b", emergency()).await, "already_active", "`b`");
+
+    world.heal();
+    world.keeps_serving("b", 15).await;
+    assert_eq!(
+        (world.state("a").role(), world.leader("a").raft.view().tails().len()),
+        (Role::Passive, 1)
+    );
+    world.isolate("w");
+    world.keeps_serving("b", 10).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn dry_run_states_the_loss_and_a_refusal_casts_no_vote() {
+    let world = World::witnessed(1).await;
+    world.isolate("a");
+    sleep(secs(40)).await;
+    let careful = TakeOver {
+        allow_data_loss: false,
+        ..emergency()
+    };
+    let preview = world
+        .take_over(
+            "b",
+            TakeOver {
+                dry_run: true,
+                ..careful.clone()
+            },
+        )
+        .await
+        .unwrap()
+        .preview;
+    let lines = preview
+        .checks
+        .iter()
+        .map(|check| &check.detail)
+        .chain(&preview.loss)
+        .chain(&preview.notes);
+    assert_eq!(
+        lines
+            .map(|line| line.replace(char::is_numeric, "9"))
+            .collect::<Vec<_>>(),
+        [
+            "a cannot acknowledge writes: its lease ended 99 s ago",
+            "b: 9 of 9 voters, no alarms",
+            "writes that a acknowledged after 99:99:99 UTC; it had 9 a second. They stay there, and are exported when it returns",
+            "peers get no lease for 99 s; all browser sessions end",
+        ]
+    );
+    assert_eq!((preview.revision, preview.epoch), (world.revision("b"), Some(1026)));
+    assert_eq!(world.row("b", "b").why, "may lose writes");
+    assert_refused(
+        world.take_over("b", careful).await,
+        "data_loss_not_allowed",
+        "may be lost",
+    );
+
+    world.heal();
+    sleep(secs(15)).await;
+    assert_eq!((world.serving(), world.state("a").mesh.epoch()), (vec!["a"], Epoch(1)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn promotion_is_refused_while_the_active_renews_or_a_majority_is_missing() {
+    let world = World::witnessed(1).await;
+    for _direct_then_through_the_witness in 0..2 {
+        for request in [
+            emergency(),
+            overriding(),
+            TakeOver {
+                dry_run: true,
+                ..emergency()
+            },
+        ] {
+            assert_refused(world.take_over("b", request).await, "active_still_alive", "`a`");
+        }
+        world.cut("a", "b");
+    }
+    world.isolate("b");
+    world.keeps_serving("a", 8).await;
+    assert_refused(
+        world.take_over("b", emergency()).await,
+        "no_takeover_quorum",
+        "1 of the 2 votes",
+    );
+    assert!(!world.row("b", "b").can_take_over);
+
+    world.take_over("b", overriding()).await.unwrap();
+    assert_eq!(world.serving(), ["a", "b"], "the override guarantees nothing");
+    world.heal();
+    world
+        .until(4, "the lower epoch to fence itself", || world.serving() == ["b"])
+        .await;
+    world.level("b", "a").await;
+    world.settled("b").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn active_that_gets_no_replies_does_not_block_a_takeover() {
+    let world = World::witnessed(1).await;
+    world.cut("b", "a");
+    world.cut("w", "a");
+    sleep(secs(7)).await;
+    world
+        .checking(at_most_one, world.take_over("b", emergency()))
+        .await
+        .unwrap();
+    world.keeps_serving("b", 10).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn active_reclaims_the_epoch_of_an_abandoned_promotion() {
+    let mut world = World::witnessed(1).await;
+    world.isolate("a");
+    let lose_the_witness_vote = async {
+        world
+            .until(10, "the candidate's own vote", || {
+                world.state("b").cluster.vote().is_some()
+            })
+            .await;
+        world.cut("w", "b");
+    };
+    let (result, ()) = tokio::join!(world.take_over("b", emergency()), lose_the_witness_vote);
+    assert_refused(result, "no_takeover_quorum", "witness w:1");
+    world.stop("b", 1).await;
+    world.heal();
+    world.until(12, "a reclaim", || world.serving() == ["a"]).await;
+    let mesh = world.state("a").mesh;
+    assert_eq!((mesh.epoch(), mesh.last_cut()), (Epoch(2049), None));
+    assert_eq!(mesh.topology().unwrap().voters.version.0, mesh.term());
+}
+
+#[tokio::test(start_paused = true)]
+async fn restarted_candidate_of_a_pair_waits_for_its_forgotten_promise() {
+    let mut world = World::leased(1, &["b"]).await;
+    world.isolate("a");
+    world.stop("b", 1).await;
+    world.start("b", 1).await;
+    world.elected("b").await;
+    world
+        .checking(at_most_one, world.take_over("b", emergency()))
+        .await
+        .unwrap();
+    world.keeps_serving("b", 10).await;
+    world.heal();
+    world.level("b", "a").await;
+    world.settled("b").await;
+    assert_eq!(world.leader("b").replication.local_status().fencing, "lease");
+}
+
+#[tokio::test(start_paused = true)]
+async fn candidate_gets_the_vote_and_the_units_of_a_passive_that_is_ahead() {
+    let world = World::leased(1, &["b", "c"]).await;
+    world.isolate("b");
+    world.write("a", 5).await;
+    world.level("a", "c").await;
+    world.heal();
+    world.isolate("a");
+    world
+        .checking(at_most_one, world.take_over("b", emergency()))
+        .await
+        .unwrap();
+    world.keeps_serving("b", 10).await;
+    assert_eq!((world.state("b").mesh.peer_count(), world.seeds("c")), (5, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn recovered_cluster_votes_only_after_hearing_all_other_voters() {
+    let mut world = World::witnessed(1).await;
+    let term = world.state("a").mesh.term();
+    let fence = cluster::Command::Fence {
+        stamp: Default::default(),
+        term,
+        cause: FenceCause::Recovered,
+    };
+    world.leader("a").raft.propose_cluster(fence, soon()).await.unwrap();
+    world.stop("a", 1).await;
+    world.isolate("b");
+    world.start("a", 1).await;
+    sleep(secs(10)).await;
+    assert_refused(
+        world.take_over("a", emergency()).await,
+        "no_takeover_quorum",
+        "was recovered",
+    );
+    world.heal();
+    world.take_over("a", emergency()).await.unwrap();
+    assert_eq!(world.serving(), ["a"]);
+}

@@ -1,0 +1,78 @@
+use statemachine::record::Fencing;
+use tokio::time::sleep;
+
+use super::{assert_refused, emergency, overriding};
+use crate::world::{World, secs};
+
+#[tokio::test(start_paused = true)]
+async fn voter_changes_and_a_wrong_witness_address_never_stop_the_mesh() {
+    let world = World::leased(1, &[]).await;
+    let status = || world.leader("a").replication.local_status();
+    let changes = async {
+        world.set_witness("typo:1").await;
+        sleep(secs(10)).await;
+        assert!(
+            status().fencing == "manual" && status().fencing_note.contains("typo:1 did not respond"),
+            "{:?}",
+            status()
+        );
+        for address in ["w:1", "w:2"] {
+            world.start_witness(address).await;
+            world.set_witness(address).await;
+            world.settled("a").await;
+            assert_eq!((&*status().fencing, &*status().fencing_note), ("lease", ""));
+        }
+        world.edit("a", |spec| spec.fencing = Fencing::Manual).await;
+        world.settled("a").await;
+        world.isolate("w");
+        sleep(secs(10)).await;
+    };
+    world.checking(|serving| serving == ["a"], changes).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn replaced_witness_abstains_while_a_cluster_is_away() {
+    let world = World::witnessed(1).await;
+    world.isolate("a");
+    world.start_witness("w:1").await;
+    sleep(secs(10)).await;
+    assert_refused(
+        world.take_over("b", emergency()).await,
+        "no_takeover_quorum",
+        "it is new",
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn restart_under_manual_fencing_waits_for_contact_or_an_operator() {
+    let mut world = World::manual(1, &["b"]).await;
+    for has_contact in [true, false] {
+        world.isolate("b");
+        world.keeps_serving("a", 8).await;
+        world.stop("a", 1).await;
+        world.start("a", 1).await;
+        world.elected("a").await;
+        world.checking(|serving| serving.is_empty(), sleep(secs(8))).await;
+        if has_contact {
+            world.heal();
+        } else {
+            assert_refused(
+                world.take_over("a", emergency()).await,
+                "cluster_not_ready",
+                "cannot confirm its role",
+            );
+            world.take_over("a", overriding()).await.unwrap();
+        }
+        world.until(4, "service", || world.serving() == ["a"]).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn superseded_cluster_never_serves_after_a_restart_under_manual_fencing() {
+    let mut world = World::manual(1, &["b"]).await;
+    assert_refused(world.take_over("b", emergency()).await, "active_still_alive", "`a`");
+    world.stop("a", 1).await;
+    world.take_over("b", emergency()).await.unwrap();
+    world.start("a", 1).await;
+    world.checking(|serving| serving == ["b"], world.level("b", "a")).await;
+}
