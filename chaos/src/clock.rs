@@ -1,6 +1,7 @@
 //! A node's clocks in simulated time.
 
 use std::{
+    cell::Cell,
     sync::{
         Arc,
         atomic::{AtomicI64, AtomicU64, Ordering},
@@ -13,10 +14,19 @@ use raft::env::Clock;
 /// Where simulated wall clocks begin: 2030-01-01 UTC, in ms since 1970.
 pub const EPOCH_MS: u64 = 1_893_456_000_000;
 
+thread_local! {
+    static STEPPED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+}
+
+/// Sets the time of a simulation that steps its hosts without turmoil.
+pub(crate) fn set_stepped(now: Duration) {
+    STEPPED.set(now);
+}
+
 /// Time since the simulation began. Zero where none is running.
 #[must_use]
 pub fn now() -> Duration {
-    turmoil::sim_elapsed().unwrap_or_default()
+    turmoil::sim_elapsed().unwrap_or_else(|| STEPPED.get())
 }
 
 /// The clocks of one node. Monotonic time is that of the simulation; the wall clock may be off.

@@ -12,6 +12,7 @@
 //! run one seed per process: a story then cannot depend on what ran before it.
 //!
 //! Start reading at [`run`], then [`invariants`]. [`run::rebalance`] is a second scenario, for the rebalancer.
+//! [`regions`] simulates several clusters and their failovers.
 //!
 //! One part has nothing simulated but the peers: [`fleet`] plays data-plane peers against a mesh that runs (`meshkit-fleet`).
 //!
@@ -30,6 +31,7 @@ pub mod node;
 pub mod orders;
 pub mod plant;
 pub mod port;
+pub mod regions;
 pub mod report;
 pub mod restored;
 pub mod run;
@@ -37,6 +39,7 @@ pub mod schedule;
 pub mod sdk;
 pub mod seeds;
 pub mod session;
+mod signer;
 pub mod single;
 pub mod topology;
 pub mod workload;

@@ -7,11 +7,11 @@ use std::{
     time::Instant,
 };
 
-use clap::{Parser, Subcommand};
+use clap::{Parser, Subcommand, ValueEnum};
 use meshkit_chaos::{
     clock,
     plant::Plant,
-    report,
+    regions, report,
     run::{self, rebalance},
     seeds,
 };
@@ -61,6 +61,36 @@ enum What {
     },
     /// Runs rebalance plans, and replaces the leader after every persisted step.
     Rebalance(RebalanceArguments),
+    /// Runs two or three clusters and a witness through failovers and regional faults.
+    Regions(RegionsArguments),
+}
+
+#[derive(clap::Args)]
+struct RegionsArguments {
+    /// The seed; with --count, the first seed.
+    #[arg(long, default_value_t = 0)]
+    seed: u64,
+    /// Plays one script instead of the seed's faults.
+    #[arg(long)]
+    scenario: Option<regions::Scenario>,
+    /// Plays every script as well as the seed's faults.
+    #[arg(long, requires = "count", conflicts_with = "scenario")]
+    all: bool,
+    /// Runs this many seeds, each in its own process.
+    #[arg(long, conflicts_with_all = ["trace", "log"])]
+    count: Option<u64>,
+    /// The number of seeds that run at once.
+    #[arg(long, default_value_t = 2, requires = "count")]
+    jobs: usize,
+    /// Shows every commit, fault and change of role.
+    #[arg(long)]
+    trace: bool,
+    /// Plants a bug that an invariant has to find.
+    #[arg(long)]
+    plant: Option<regions::Plant>,
+    /// Shows logs on stderr, such as `error,meshkit_replication=debug`.
+    #[arg(long)]
+    log: Option<String>,
 }
 
 #[derive(clap::Args)]
@@ -103,6 +133,7 @@ fn main() -> ExitCode {
             plant,
         } => many(from, count, jobs, &format!("run{}", report::plant_flag(plant))),
         What::Rebalance(arguments) => run_rebalance(&arguments),
+        What::Regions(arguments) => run_regions(&arguments),
     };
     outcome.unwrap_or_else(|error| {
         writeln!(io::stderr(), "meshkit-chaos: {error}").ok();
@@ -143,6 +174,26 @@ fn run_rebalance(arguments: &RebalanceArguments) -> Outcome {
     let outcome = rebalance::run(rebalance::Options { seed, shards, plant })?;
     outcome.write(&mut io::stdout().lock(), arguments.trace)?;
     Ok(exit_code(outcome.held(), &outcome.gaps()))
+}
+
+fn run_regions(arguments: &RegionsArguments) -> Outcome {
+    let RegionsArguments {
+        seed, scenario, plant, ..
+    } = *arguments;
+    let Some(count) = arguments.count else {
+        start_log(arguments.log.as_deref())?;
+        let outcome = regions::run(regions::Options { seed, scenario, plant })?;
+        outcome.write(&mut io::stdout().lock(), arguments.trace)?;
+        return Ok(exit_code(outcome.held(), &outcome.gaps()));
+    };
+    let scripts = regions::Scenario::value_variants().iter().filter(|_| arguments.all);
+    let mut passed = true;
+    for scenario in scripts.copied().map(Some).chain([scenario]) {
+        let command = regions::Options { seed, scenario, plant }.command();
+        writeln!(io::stdout(), "{command}")?;
+        passed &= many(seed, count, arguments.jobs, &command)? == ExitCode::SUCCESS;
+    }
+    Ok(exit_code(passed, &[]))
 }
 
 fn exit_code(held: bool, gaps: &[String]) -> ExitCode {

@@ -159,7 +159,7 @@ impl Dial for SimDial {
             let stream = TcpStream::connect((name, port)).await?;
             let transport = match to.purpose {
                 Purpose::Raft => Transport::Raft,
-                Purpose::Api => Transport::H2,
+                Purpose::Api | Purpose::Link => Transport::H2,
             };
             let info = info(stream.peer_addr()?, name, transport);
             Ok((self.links.wrap(stream, self.from, there), info))

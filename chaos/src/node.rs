@@ -16,7 +16,6 @@ use ::node::{
     exit::Exit,
 };
 use api_server::{AuthConfig, Authenticator, auth::Binding};
-use controllers::{Signed, Signer, SignerError};
 use parking_lot::Mutex;
 use raft::{
     FatalKind, Handle, Threads,
@@ -41,6 +40,7 @@ use crate::{
     plant::Plant,
     port,
     schedule::rng,
+    signer::SimKeys,
     topology::Topology,
     workload::CLIENTS,
 };
@@ -181,6 +181,10 @@ impl Machine {
         for number in 1..=self.peers {
             api.push(listen(peer_port(number), Transport::H2).await?);
         }
+        let keys = Arc::new(SimKeys {
+            cluster: CLUSTER,
+            node: self.id,
+        });
         Ok(Env {
             log: self.log.open(),
             state: self.state.open(),
@@ -195,8 +199,8 @@ impl Machine {
             rng: Box::new(rng(self.seed, (life << 16) ^ self.id.0)),
             threads: Threads::Inline,
             scorers: Scorers::default(),
-            signer: Arc::new(Stamp(self.id)),
-            auth: Arc::new(authenticator()?),
+            signer: keys.clone(),
+            auth: Arc::new(authenticator(CLUSTER)?),
             alarms: Arc::new(Vec::new),
             certificate_expiry: Arc::new(|| None),
             disk: self.space.clone(),
@@ -210,6 +214,9 @@ impl Machine {
                 life,
             },
             founder: self.id == NodeId(1) && replaced == 0,
+            link: Default::default(),
+            keys,
+            tail_files: None,
         })
     }
 }
@@ -297,7 +304,7 @@ fn config(node: NodeId, topology: Topology) -> Config {
 }
 
 /// Every client may do everything, under its own name. A data-plane peer acts only for itself.
-fn authenticator() -> Result<Authenticator, Box<dyn Error>> {
+pub(crate) fn authenticator(cluster: &str) -> Result<Authenticator, Box<dyn Error>> {
     let binding = |number| {
         let client = format!("c{number}");
         Binding {
@@ -317,7 +324,7 @@ fn authenticator() -> Result<Authenticator, Box<dyn Error>> {
     };
     Ok(Authenticator::new(
         MeshId::new(MESH)?,
-        ClusterId::new(CLUSTER)?,
+        ClusterId::new(cluster)?,
         &config,
     )?)
 }
@@ -348,17 +355,5 @@ async fn lead(handle: Handle, history: History) {
         if status.changed().await.is_err() {
             break;
         }
-    }
-}
-
-/// Signs with the node's number: who signed is not what is tested here.
-struct Stamp(NodeId);
-
-impl Signer for Stamp {
-    fn sign(&self, message: &[u8]) -> Result<Signed, SignerError> {
-        Ok(Signed {
-            certificate: self.0.0.to_be_bytes().to_vec(),
-            signature: statemachine::audit::request_hash(&[message]).0.to_vec(),
-        })
     }
 }

@@ -209,7 +209,11 @@ fn proposed(answer: Answer) -> Reply {
             why: rejection.code().to_owned(),
             maybe_applied: false,
         },
-        Answer::AlreadyHere | Answer::ReplicationRefused(_) | Answer::Cluster(_) => Reply::Failed {
+        Answer::AlreadyHere
+        | Answer::ReplicationRefused(_)
+        | Answer::Cluster(_)
+        | Answer::Batch(_)
+        | Answer::Seed(_) => Reply::Failed {
             why: "an answer to something else".to_owned(),
             maybe_applied: true,
         },

@@ -106,8 +106,13 @@ pub(crate) fn write_findings(out: &mut impl Write, all: &[(&str, Findings)], gap
 
 /// Returns the flag that plants a bug, after a space; empty without a bug.
 pub fn plant_flag(plant: Option<impl ValueEnum>) -> String {
-    let value = plant.and_then(|plant| plant.to_possible_value());
-    value.map_or_else(String::new, |value| format!(" --plant {}", value.get_name()))
+    flag("plant", plant)
+}
+
+/// Returns ` --name value`, or nothing without a value.
+pub(crate) fn flag(name: &str, value: Option<impl ValueEnum>) -> String {
+    let value = value.and_then(|value| value.to_possible_value());
+    value.map_or_else(String::new, |value| format!(" --{name} {}", value.get_name()))
 }
 
 fn line(out: &mut impl Write, line: &Line) -> io::Result<()> {

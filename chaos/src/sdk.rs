@@ -175,11 +175,15 @@ impl Session {
 /// Returns a builder for a client that connects to this port of the nodes.
 pub(crate) fn builder(rng: &mut StdRng, nodes: &[NodeId], port: u16) -> api_client::Builder {
     let endpoints = nodes.iter().copied().filter_map(endpoint).collect();
-    let entropy = SimEntropy {
+    Client::builder(endpoints, Arc::new(SimConnect { port })).entropy(entropy(rng))
+}
+
+/// Returns seeded randomness and simulated wall time for a client.
+pub(crate) fn entropy(rng: &mut StdRng) -> Arc<dyn Entropy> {
+    Arc::new(SimEntropy {
         clock: SimClock::ahead_by(Arc::default()),
         rng: Mutex::new(rand::SeedableRng::seed_from_u64(rng.next_u64())),
-    };
-    Client::builder(endpoints, Arc::new(SimConnect { port })).entropy(Arc::new(entropy))
+    })
 }
 
 fn commanded(result: api_client::Result<Answer<v1::Peer>>) -> Ended {

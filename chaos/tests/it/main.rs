@@ -3,6 +3,7 @@
 mod fitness;
 mod plants;
 mod rebalance;
+mod regions;
 mod replay;
 mod seeds;
 

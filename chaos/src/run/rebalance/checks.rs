@@ -206,7 +206,7 @@ fn resumption(steps: &[Step], end: Duration) -> Findings {
 }
 
 /// No two peers serve a shard at once, each new owner has a greater token, and no shard stays unserved.
-pub(super) fn one_owner(seen: &Seen) -> Findings {
+pub(crate) fn one_owner(seen: &Seen) -> Findings {
     let count = |number| usize::try_from(number).unwrap_or(usize::MAX);
     Findings {
         checked: count(seen.starts),

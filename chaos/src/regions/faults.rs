@@ -1,0 +1,277 @@
+//! The seeded scenario: every fault, in a random order, with random victims and durations.
+
+use std::{sync::atomic::Ordering, time::Duration};
+
+use api_client::methods;
+use rand::{
+    Rng,
+    seq::{IndexedRandom, SliceRandom},
+};
+use tokio::time::Instant;
+
+use super::{
+    Result, ensure,
+    layout::{Host, Layout, Region},
+    operator::Promotion,
+    process::Pause,
+    step::Step,
+    world::{PATIENCE, World},
+};
+
+/// Longer than a lease and the promises behind it.
+const BEYOND_LEASE: Duration = Duration::from_secs(7);
+const HOUR_MS: i64 = 3_600_000;
+
+#[derive(Debug, Clone, Copy)]
+enum Fault {
+    ActiveLoss,
+    PassiveLoss,
+    OneWayCuts,
+    Pause(Pause),
+    WitnessRestart,
+    ClockRates,
+    WallClocks,
+    RivalPromotions,
+    PowerLoss(Step),
+}
+
+impl Fault {
+    fn all() -> Vec<Self> {
+        let plain = [
+            Self::ActiveLoss,
+            Self::PassiveLoss,
+            Self::OneWayCuts,
+            Self::OneWayCuts,
+            Self::Pause(Pause::Stop),
+            Self::Pause(Pause::Suspend),
+            Self::WitnessRestart,
+            Self::ClockRates,
+            Self::WallClocks,
+            Self::RivalPromotions,
+        ];
+        plain.into_iter().chain(Step::ALL.map(Self::PowerLoss)).collect()
+    }
+
+    fn name(self) -> String {
+        match self {
+            Self::ActiveLoss => "active-loss",
+            Self::PassiveLoss => "passive-loss",
+            Self::OneWayCuts => "one-way-cuts",
+            Self::Pause(Pause::Stop) => "stop",
+            Self::Pause(Pause::Suspend) => "suspend",
+            Self::WitnessRestart => "witness-restart",
+            Self::ClockRates => "clock-rates",
+            Self::WallClocks => "wall-clocks",
+            Self::RivalPromotions => "rival-promotions",
+            Self::PowerLoss(step) => return format!("power-loss@{}", step.name()),
+        }
+        .to_owned()
+    }
+}
+
+/// Returns the layout of a seed. Five consecutive seeds cover all layouts.
+pub(super) fn layout(seed: u64) -> Layout {
+    Layout([[1, 1, 0], [1, 1, 1], [3, 1, 0], [3, 3, 0], [1, 3, 1]][(seed % 5) as usize])
+}
+
+pub(super) fn play(world: &mut World) -> Result {
+    world.start_moving_shards()?;
+    let mut faults = Fault::all();
+    faults.shuffle(&mut world.rng);
+    for fault in faults {
+        let active = world.observer.active();
+        let mut passives = world.layout.regions();
+        passives.retain(|region| *region != active);
+        let passive = *passives.choose(&mut world.rng).ok_or("there is no passive")?;
+        world.note(format!(
+            "fault begins: {}; {active} is active, {passive} passive",
+            fault.name()
+        ));
+        let fired = world
+            .inject(fault, active, passive)
+            .and_then(|fired| world.settle().map(|()| fired));
+        let fired = fired.map_err(|error| format!("{}: {error}", fault.name()))?;
+        world.count(&fault.name(), fired);
+        // Otherwise the next fault hits while peers still wait for their leases.
+        if world.rng.random() {
+            world.until_served()?;
+        }
+        world.pass_up_to(1)?;
+    }
+    Ok(())
+}
+
+impl World {
+    /// Runs one fault. Returns true if its effect was observed.
+    fn inject(&mut self, fault: Fault, active: Region, passive: Region) -> Result<bool> {
+        match fault {
+            Fault::ActiveLoss => {
+                let fired = self.lose_region(active);
+                self.pass_up_to(8)?;
+                self.take_over(passive).map(|()| fired)
+            }
+            Fault::PassiveLoss => {
+                let fired = self.lose_region(passive);
+                self.pass(BEYOND_LEASE)?;
+                self.until_writes(active).map(|()| fired)
+            }
+            Fault::OneWayCuts => self.cut_at_random(active, passive),
+            Fault::Pause(pause) => self.pause_and_wake(active, passive, pause),
+            Fault::WitnessRestart => self.restart_witness(active, passive),
+            Fault::ClockRates => self.race_lease(active, passive),
+            Fault::WallClocks => self.skew_wall_clocks(active, passive),
+            Fault::RivalPromotions => self.promote_all(active),
+            Fault::PowerLoss(step) => self.lose_power_at(step, active, passive),
+        }
+    }
+
+    /// Cuts single directions between sites. A promotion may then succeed or be refused, but has to be safe.
+    fn cut_at_random(&mut self, active: Region, passive: Region) -> Result<bool> {
+        let sites = [
+            self.layout.nodes(active),
+            self.layout.nodes(passive),
+            vec![Host::Witness],
+        ];
+        for (one, other, percent) in [(0, 1, 100), (0, 2, 70), (1, 2, 20)] {
+            if self.rng.random_ratio(percent, 100) {
+                let (from, to) = if self.rng.random() { (one, other) } else { (other, one) };
+                self.cut_one_way(&sites[from], &sites[to]);
+                self.pass_up_to(2)?;
+            }
+        }
+        let call = self.begin_promotion(passive, Promotion::Lossy)?;
+        self.pass(Duration::from_secs(2))?;
+        self.pass_up_to(10)?;
+        let fired = self.heal()?;
+        self.join(call).map(|_| fired)
+    }
+
+    /// Replaces a paused region. It wakes while it is cut off, so only its own clock can stop it from serving.
+    fn pause_and_wake(&mut self, active: Region, passive: Region, pause: Pause) -> Result<bool> {
+        let position = self.observer.position(active);
+        // Right after a commit, a response is on its way.
+        self.until(BEYOND_LEASE, "a commit", |world| {
+            world.observer.position(active) != position
+        })?;
+        let position = self.observer.position(active);
+        self.set_pause(active, Some(pause));
+        let takeover = self.take_over(passive);
+        let stood_still = self.observer.position(active) == position;
+        self.isolate(active);
+        self.set_pause(active, None);
+        takeover?;
+        self.pass_up_to(4).map(|()| stood_still)
+    }
+
+    /// Restarts the witness while the lease rests on its promise, which the restart erases.
+    fn restart_witness(&mut self, active: Region, passive: Region) -> Result<bool> {
+        self.cut_link(active, passive);
+        self.pass(BEYOND_LEASE)?;
+        self.until_writes(active)?;
+        let fired = self.power_off(&[Host::Witness]);
+        self.isolate(active);
+        self.power_on(&[Host::Witness])?;
+        self.take_over(passive).map(|()| fired)
+    }
+
+    /// Promotes at the earliest moment. Fires if the machines' timers drifted apart by over 1.9 % meanwhile.
+    fn race_lease(&mut self, active: Region, passive: Region) -> Result<bool> {
+        let timers = |world: &Self| -> Vec<Instant> {
+            let processes = world.machines.iter().flat_map(|machine| &machine.process);
+            processes.map(|process| process.enter(Instant::now)).collect()
+        };
+        let before = timers(self);
+        self.isolate(active);
+        self.take_over(passive)?;
+        let elapsed: Vec<_> = timers(self)
+            .into_iter()
+            .zip(before)
+            .map(|(now, before)| now - before)
+            .collect();
+        Ok(elapsed.iter().max().copied() > elapsed.iter().min().map(|least| least.mul_f64(1.019)))
+    }
+
+    /// Sets a passive's wall clocks an hour off. That refuses a planned failover, but affects neither lag nor an emergency.
+    fn skew_wall_clocks(&mut self, active: Region, passive: Region) -> Result<bool> {
+        let shift = |world: &Self, ms| {
+            for machine in world.machines_of(passive) {
+                machine.clock.wall_ahead_ms.fetch_add(ms, Ordering::Relaxed);
+            }
+        };
+        self.until_preflight_passes(passive)?;
+        let skew_ms = if self.rng.random() { HOUR_MS } else { -HOUR_MS };
+        shift(self, skew_ms);
+        self.pass(Duration::from_secs(2))?;
+        for region in [active, passive] {
+            for cluster in self
+                .call::<methods::GetReplication>(region, Default::default())??
+                .clusters
+            {
+                let lag = cluster.lag_seconds;
+                ensure(
+                    (0.0..2.0).contains(&lag),
+                    &format!("{region} reports a lag of {lag} s for {}", cluster.id),
+                )?;
+            }
+        }
+        let fired = self
+            .promote(passive, Promotion::Planned)?
+            .is_err_and(|error| error.detail().contains("clock"));
+        self.lose_region(active);
+        self.take_over(passive)?;
+        shift(self, -skew_ms);
+        Ok(fired)
+    }
+
+    /// Promotes every cluster at once, and heals the network while they vote. Fires if a promotion was refused.
+    fn promote_all(&mut self, active: Region) -> Result<bool> {
+        self.isolate(active);
+        self.pass(BEYOND_LEASE)?;
+        let mut calls = Vec::new();
+        for region in self.layout.regions() {
+            calls.push(self.begin_promotion(region, Promotion::Lossy)?);
+        }
+        self.pass_up_to(2)?;
+        self.heal()?;
+        calls
+            .into_iter()
+            .try_fold(false, |fired, call| Ok(self.join(call)?.is_err() || fired))
+    }
+
+    fn lose_power_at(&mut self, step: Step, source: Region, target: Region) -> Result<bool> {
+        let call = self.run_to(step, target)?;
+        let (actor, other) = match step {
+            Step::FreezeReplicated | Step::HandOverReplicated | Step::Voted | Step::WitnessVoted | Step::Seized => {
+                (target, source)
+            }
+            Step::Begun
+            | Step::Frozen
+            | Step::HandedOver
+            | Step::Fenced
+            | Step::SeedBegun
+            | Step::SeedStaged
+            | Step::SeedFinished => (source, target),
+        };
+        let victims = match self.rng.random_range(0..7) {
+            0 | 1 if step == Step::WitnessVoted => vec![Host::Witness],
+            0 | 1 => vec![self.leader(actor)?.0],
+            2 | 3 => self.layout.nodes(actor),
+            4 => vec![self.leader(other)?.0],
+            5 => self.layout.nodes(other),
+            _ => self.layout.servers(),
+        };
+        let fired = self.power_off(&victims);
+        // The operator gives up, or the SDK repeats the request under its key.
+        if self.rng.random() {
+            call.abort();
+        }
+        // An isolated source may return first, and find the promotion abandoned.
+        if self.rng.random() {
+            self.note(format!("{} cut links heal", self.network.heal()));
+        }
+        self.pass_up_to(14)?;
+        self.heal()?;
+        self.until(PATIENCE, "the promotion to end", |_| call.is_finished())
+            .map(|()| fired)
+    }
+}

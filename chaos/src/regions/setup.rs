@@ -1,0 +1,139 @@
+//! Builds the mesh as an operator would: one cluster with data first, then the witness and the passives.
+
+use std::{sync::Arc, time::Duration};
+
+use api_client::methods;
+use proto::v1;
+use statemachine::{FEATURE_LEVEL, record::Health};
+
+use super::{
+    Result,
+    layout::{Host, Region, Region::East},
+    workload::{NAMESPACE, PROBE_PEER, SHARDS, peer_in, writer_in},
+    world::{PATIENCE, World},
+};
+use crate::{
+    fleet::{load::Traffic, peer::Simulated},
+    network::peer_uri,
+};
+
+/// The time between two checks of the shards that peers serve.
+const WATCHMAN_PERIOD: Duration = Duration::from_millis(50);
+
+impl World {
+    pub fn set_up(&mut self) -> Result {
+        self.power_on(&self.layout.nodes(East))?;
+        self.power_on(&[Host::Witness])?;
+        self.until(PATIENCE, "the mesh to begin", |world| {
+            world
+                .observer
+                .state(East)
+                .is_some_and(|state| state.mesh.feature_level() == FEATURE_LEVEL)
+        })?;
+        self.start_peers()?;
+        self.start_writers()?;
+        for region in self.layout.regions() {
+            let request = v1::ApplyClusterRequest {
+                id: region.to_string(),
+                region: region.to_string(),
+                fencing: v1::cluster::Fencing::Lease.into(),
+                replication_endpoints: self.layout.nodes(region).into_iter().map(Host::api).collect(),
+                owners: vec!["chaos".to_owned()],
+                if_match: self.descriptor_etag(region)?,
+                ..Default::default()
+            };
+            self.call::<methods::ApplyCluster>(East, request)??;
+        }
+        let request = v1::PatchConfigRequest {
+            settings: [("replication.witness".to_owned(), Host::Witness.api().into())]
+                .into_iter()
+                .collect(),
+            ..Default::default()
+        };
+        self.call::<methods::PatchConfig>(East, request)??;
+        self.settle()?;
+        self.until_served()
+    }
+
+    fn descriptor_etag(&mut self, region: Region) -> Result<String> {
+        let request = v1::GetClusterRequest { id: region.to_string() };
+        let descriptor = self.call::<methods::GetCluster>(East, request)?;
+        Ok(descriptor.map(|descriptor| descriptor.etag).unwrap_or_default())
+    }
+
+    fn register(&mut self, id: &str) -> Result {
+        let request = v1::RegisterPeerRequest {
+            id: id.to_owned(),
+            endpoints: vec!["peer:443".to_owned()],
+            ..Default::default()
+        };
+        self.call::<methods::RegisterPeer>(East, request)??;
+        Ok(())
+    }
+
+    fn start_peers(&mut self) -> Result {
+        let ids = Region::ALL.into_iter().map(|region| peer_in(region).into());
+        let traffic = Arc::new(Traffic::new(None, ids.collect(), SHARDS));
+        let watchman = Arc::clone(&self.workload.watchman);
+        for region in Region::ALL {
+            let id = peer_in(region);
+            self.register(&id)?;
+            let client = self.client(Host::Clients(region), peer_uri(&id), East)?;
+            let mut peer = Simulated::new(&id, client, Arc::clone(&watchman), Arc::clone(&traffic));
+            self.clients.enter(|| peer.start());
+            self.workload.peers.push(peer);
+        }
+        self.clients.spawn(async move {
+            loop {
+                watchman.look();
+                tokio::time::sleep(WATCHMAN_PERIOD).await;
+            }
+        });
+        self.until(PATIENCE, "all peers to be alive", |world| {
+            let state = world.observer.state(East);
+            state.is_some_and(|state| state.mesh.peers_after(None).all(|peer| peer.health == Health::Alive))
+        })?;
+        self.register(PROBE_PEER)?;
+        let request = v1::CordonPeerRequest {
+            id: PROBE_PEER.to_owned(),
+            ..Default::default()
+        };
+        self.call::<methods::CordonPeer>(East, request)??;
+        let request = v1::CreateNamespaceRequest {
+            id: NAMESPACE.to_owned(),
+            shards: SHARDS,
+            ..Default::default()
+        };
+        self.call::<methods::CreateNamespace>(East, request)??;
+        Ok(())
+    }
+
+    fn start_writers(&mut self) -> Result {
+        let ledger = Arc::clone(&self.workload.ledger);
+        for region in self.layout.regions() {
+            let host = Host::Clients(region);
+            let client = self.client(host, host.uri(), East)?;
+            self.clients
+                .spawn(Arc::clone(&ledger).run_writer(client, writer_in(region)));
+            for node in self.layout.nodes(region) {
+                let admin = self.client(host, host.uri(), region)?;
+                let peer = self.client(host, peer_uri(PROBE_PEER), region)?;
+                self.clients
+                    .spawn(Arc::clone(&ledger).run_prober(admin, peer, node.endpoint()?));
+            }
+        }
+        Ok(())
+    }
+
+    pub fn start_moving_shards(&mut self) -> Result {
+        let client = self.client(Host::Operator, Host::Operator.uri(), East)?;
+        self.clients.spawn(Arc::clone(&self.workload.ledger).run_mover(client));
+        Ok(())
+    }
+
+    pub fn until_served(&mut self) -> Result {
+        self.until(PATIENCE, "every shard to be served", |world| {
+            world.workload.watchman.seen().served == SHARDS
+        })
+    }
+}
