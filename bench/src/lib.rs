@@ -15,6 +15,7 @@ pub mod mesh;
 pub mod plan;
 pub mod rebalance;
 pub mod recover;
+pub mod regions;
 pub mod shards;
 pub mod table;
 pub mod transports;

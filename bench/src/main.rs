@@ -1,6 +1,6 @@
 //! `meshkit-bench`: the mesh beside etcd.
 //!
-//! Exit codes: 0 measured · 1 measured, but calls failed · 2 usage · 3 could not be measured.
+//! Exit codes: 0 measured · 1 measured, but calls failed or a limit was missed · 2 usage · 3 could not be measured.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a program that reports")]
 
@@ -12,7 +12,7 @@ use meshkit_bench::{
     load::Kind,
     plan, rebalance,
     recover::{self, Part},
-    shards, transports, watchers,
+    regions, shards, transports, watchers,
 };
 
 /// Measures the mesh beside etcd.
@@ -97,6 +97,8 @@ enum Command {
     },
     /// Time the rebalancer's planner on a large shard map, and writes on a running mesh while it plans.
     Rebalance(rebalance::Options),
+    /// Measure planned and emergency failovers, the cost of a passive region, and the accuracy of lag.
+    Regions(regions::Options),
     /// Fill a mesh, and measure how its nodes come back and how much memory they take.
     Recover {
         /// Peers.
@@ -224,6 +226,7 @@ fn main() -> ExitCode {
             return printed(plan::run(plan, |line| eprintln!("{line}")));
         }
         Command::Rebalance(options) => return printed(rebalance::run(options, |line| eprintln!("{line}"))),
+        Command::Regions(options) => return regions(&options),
         Command::Recover {
             peers,
             entries,
@@ -271,6 +274,16 @@ fn main() -> ExitCode {
 
 fn transports(plan: transports::Plan) -> ExitCode {
     printed(transports::run(plan, |line| eprintln!("{line}")))
+}
+
+fn regions(options: &regions::Options) -> ExitCode {
+    match regions::run(options, |line| eprintln!("{line}")) {
+        Ok(report) => {
+            println!("{}", report.markdown());
+            ExitCode::from(u8::from(!report.passed()))
+        }
+        Err(error) => printed(Err(error)),
+    }
 }
 
 fn printed(measured: meshkit_bench::Result<String>) -> ExitCode {

@@ -1,0 +1,99 @@
+//! The cost of a passive to the active cluster, and the passive's speed.
+
+use std::{
+    thread::sleep,
+    time::{Duration, Instant},
+};
+
+use node_harness::{RegionOptions, Regions, Usage, wait_until};
+
+use super::{Options, PATIENCE, Report, applied_revision, writers::Writers};
+use crate::{Error, Result};
+
+const WRITERS: u32 = 32;
+const ROUNDS: usize = 5;
+/// The rate of the paced load, as a multiple of the steady one.
+const PACED_FACTOR: u32 = 5;
+
+/// Loads a single cluster and a replicated one in turns, and reports the round with the median ratio.
+pub fn measure_cpu(options: &Options, report: &mut Report) -> Result<()> {
+    let alone = Regions::start(RegionOptions {
+        regions: 1,
+        nodes: options.nodes,
+        witness: false,
+        lease: false,
+        environment: Vec::new(),
+    })?;
+    let replicated = options.start()?;
+    let writers = [
+        Writers::register(&alone, WRITERS)?,
+        Writers::register(&replicated, WRITERS)?,
+    ];
+    for rate in [Some(options.rate * PACED_FACTOR), None] {
+        let mut rounds = Vec::new();
+        for _ in 0..ROUNDS {
+            let without = cpu_us_per_write(&alone, &writers[0], rate, options.window())?;
+            let with = cpu_us_per_write(&replicated, &writers[1], rate, options.window())?;
+            rounds.push(((with / without - 1.0) * 100.0, without, with));
+        }
+        rounds.sort_by(|one, other| one.0.total_cmp(&other.0));
+        let ((growth, without, with), least, most) = (rounds[ROUNDS / 2], rounds[0].0, rounds[ROUNDS - 1].0);
+        let load = rate.map_or("full load".to_owned(), |rate| format!("{rate} writes/s"));
+        report.check(
+            &format!("CPU of the active per write at {load}: without, with a passive"),
+            format!("{without:.0} µs, {with:.0} µs: {growth:+.1} % (rounds: {least:+.1} to {most:+.1})"),
+            "≤ +10 %",
+            growth <= 10.0,
+        );
+    }
+    Ok(())
+}
+
+fn cpu_us_per_write(regions: &Regions, writers: &Writers, rate: Option<u32>, window: Duration) -> Result<f64> {
+    let pids: Vec<_> = regions.nodes(0).iter().map(|node| node.pid).collect();
+    let before = Usage::of(&pids)?.cpu;
+    let (count, head) = write_for(writers, rate, window)?;
+    // Sending a backlog is part of the cost.
+    wait_for_revision(regions, regions.count() - 1, head)?;
+    Ok((Usage::of(&pids)?.cpu - before).as_secs_f64() * 1e6 / count)
+}
+
+/// Writes at full load while the passive is stopped. The replay is timed from the signal that continues it.
+pub fn measure_replay(options: &Options, report: &mut Report) -> Result<()> {
+    let mut regions = options.start()?;
+    let writers = Writers::register(&regions, WRITERS)?;
+    regions.pause(1)?;
+    let start = Instant::now();
+    let (count, head) = write_for(&writers, None, options.window() * 2)?;
+    let (written, start) = (count / start.elapsed().as_secs_f64(), Instant::now());
+    regions.resume(1)?;
+    wait_for_revision(&regions, 1, head)?;
+    let replayed = count / start.elapsed().as_secs_f64();
+    report.check(
+        &format!("backlog of {count} writes: replayed"),
+        format!("{replayed:.0}/s"),
+        &format!("> {written:.0}/s, as written"),
+        replayed > written,
+    );
+    Ok(())
+}
+
+/// Returns the number of writes and their last revision.
+fn write_for(writers: &Writers, rate: Option<u32>, window: Duration) -> Result<(f64, u64)> {
+    let load = writers.start(rate);
+    sleep(window);
+    let writes = load.stop();
+    match (
+        writes.acks.iter().map(|ack| ack.revision).max(),
+        writes.failures.first(),
+    ) {
+        (Some(head), None) => Ok((writes.acks.len() as f64, head)),
+        (_, failure) => Err(Error::Worthless(format!("cannot measure: writes failed: {failure:?}"))),
+    }
+}
+
+fn wait_for_revision(regions: &Regions, region: usize, head: u64) -> Result<()> {
+    let client = regions.client(region, "admin")?;
+    let has_all = || applied_revision(&client).is_ok_and(|revision| revision >= head);
+    Ok(wait_until(PATIENCE, "the passive to catch up", has_all)?)
+}
