@@ -9,7 +9,6 @@ use tokio::time::Instant;
 use crate::{Error, auth::Principal};
 
 /// The context of an RPC as a service receives it, in the request's extensions.
-#[derive(Debug)]
 pub(crate) struct Call {
     /// As in logs, traces and the audit trail.
     pub(crate) request_id: String,
@@ -21,10 +20,14 @@ pub(crate) struct Call {
     pub(crate) transport: &'static str,
     /// When the caller stops waiting.
     pub(crate) deadline: Instant,
+    /// The time at which the request came in.
+    pub(crate) received: Instant,
     /// This node's wall clock when the request came in, ms since 1970.
     pub(crate) received_wall_ms: u64,
     /// The RPC.
     pub(crate) method: &'static Method,
+    /// With a failover: the caller's secret credential, for the cluster that takes over to check.
+    pub(crate) credential: Option<Vec<u8>>,
 }
 
 /// Sender and identity of a request, as the audit trail records them.

@@ -270,6 +270,17 @@ impl From<Rejection> for Error {
             Rejection::IdempotencyKeyReused { revision } => problem.revision = revision.0,
             Rejection::ResourceExhausted { .. } => problem.retry_after_ms = 1_000,
             Rejection::ScopeMissing { needed, .. } => problem.missing_scope = needed.word().to_owned(),
+            Rejection::NotActive {
+                active,
+                endpoints,
+                epoch,
+                ..
+            } => {
+                problem.active_cluster = active.map(|id| id.to_string()).unwrap_or_default();
+                problem.endpoints = endpoints.iter().map(|address| endpoint(address)).collect();
+                (problem.epoch, problem.unchanged) = (epoch.0, true);
+            }
+            Rejection::HandingOver { .. } => (problem.retry_after_ms, problem.unchanged) = (100, true),
             // Detail, measure and hint say it all.
             _ => {}
         }

@@ -19,10 +19,12 @@
 //! | 3. Target | `pipeline/target.rs` | maps the path to an RPC or a system page |
 //! | 4. Authenticate | `pipeline/authenticate.rs` | identifies the caller, with `auth/` |
 //! | 5. Authorize | `pipeline/authorize.rs` | applies the caller's `limits/`, then checks the scope |
-//! | 6. Route | `pipeline/route.rs` | serves locally or forwards to the leader |
+//! | 6. Route | `pipeline/regions.rs`, `pipeline/route.rs` | serves locally, or forwards to the active cluster or the leader |
 //! | 7. Dispatch | `pipeline/dispatch.rs` | transcodes REST with `rest/`, then calls a service or opens a `watch/` |
 //! | 8. Service | `services/` | implements the RPC with `read/` or `mutate/` |
 //! | 9. Respond | `pipeline/mod.rs` | turns an [`Error`] into a response and writes the access log |
+//!
+//! Calls between clusters leave this path after stage 2, for `pipeline/link.rs`.
 //!
 //! # Layers
 //!

@@ -1,5 +1,7 @@
 //! What the server needs of the rest of the node, apart from consensus.
 
+mod replication;
+
 use std::{
     io,
     sync::Arc,
@@ -17,6 +19,8 @@ use statemachine::{
     record::PlanBody,
 };
 use tokio::time::Instant;
+
+pub use self::replication::{Assessment, FailoverTarget, LinkSender, Replication, Reply, TakeOver};
 
 /// Accepts QUIC connections, for HTTP/3. A node in a simulation has none.
 pub trait QuicListen: Send + 'static {

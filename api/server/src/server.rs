@@ -14,7 +14,7 @@ use crate::{
     http::{Acceptor, QuicListener, TcpListener},
     limits::permits::PermitPools,
     pipeline::Pipeline,
-    ports::{NodeFacts, Presence, QuicListen, Rebalancer, Refusals},
+    ports::{NodeFacts, Presence, QuicListen, Rebalancer, Refusals, Replication},
     read::{history::History, operation_hub::OperationHub, paging::Pager},
     telemetry::{
         metrics::{Metrics, Shared},
@@ -43,6 +43,8 @@ pub struct Parts {
     pub presence: Arc<dyn Presence>,
     /// The planner and the load estimates.
     pub rebalancer: Arc<dyn Rebalancer>,
+    /// Replication and failover.
+    pub replication: Arc<dyn Replication>,
     /// Where metrics are registered, and what `/metrics` shows.
     pub registry: Shared,
     /// Where reads of history run.
@@ -75,6 +77,7 @@ impl Server {
             facts,
             presence,
             rebalancer,
+            replication,
             registry,
             threads,
             config,
@@ -102,6 +105,7 @@ impl Server {
             facts,
             presence,
             rebalancer,
+            replication,
             metrics,
             registry,
             operations,

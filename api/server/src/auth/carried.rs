@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use http::{HeaderMap, HeaderValue, header};
+use proto::methods::Scope;
 use raft::env::PeerIdentity;
 
 use super::{Authenticator, Principal, Proof, unauthenticated};
@@ -14,6 +15,9 @@ use crate::Error;
 
 /// The header with a client's certificate chain: its name, then each certificate, DER in base64url, leaf first.
 pub(crate) const CERTIFICATE: &str = "mesh-forwarded-certificate";
+
+/// The prefix of a [`credential`] that is a certificate chain.
+const CERTIFICATE_SCHEME: &[u8] = b"Certificate ";
 
 /// The longest chain.
 const CHAIN_MAX: usize = 8;
@@ -32,8 +36,17 @@ pub(crate) fn encode(identity: &PeerIdentity) -> Option<HeaderValue> {
     HeaderValue::try_from(format!("{}{}", identity.uri, chain.collect::<String>())).ok()
 }
 
-fn decode(value: &HeaderValue) -> Option<(String, Vec<Vec<u8>>)> {
-    let mut parts = value.to_str().ok()?.split(' ');
+/// Returns the caller's credential for [`Authenticator::accepts_admin`]. Sessions are replicated and need no check.
+pub(crate) fn credential(proof: Proof, headers: &HeaderMap) -> Option<Vec<u8>> {
+    match proof {
+        Proof::Jwt => Some(headers.get(header::AUTHORIZATION)?.as_bytes().to_vec()),
+        Proof::Certificate => Some([CERTIFICATE_SCHEME, headers.get(CERTIFICATE)?.as_bytes()].concat()),
+        Proof::Loopback | Proof::Session => None,
+    }
+}
+
+fn decode(value: &[u8]) -> Option<(String, Vec<Vec<u8>>)> {
+    let mut parts = std::str::from_utf8(value).ok()?.split(' ');
     let uri = parts.next()?.to_owned();
     let chain = parts
         .take(CHAIN_MAX)
@@ -56,25 +69,42 @@ impl Authenticator {
                 rules.bearer(token.as_bytes(), now_s)
             }
             Proof::Certificate => {
-                let shown = headers.get(CERTIFICATE).and_then(decode);
-                let (uri, chain) = shown.ok_or_else(missing)?;
-                // Simulated clients have none.
-                let trusted = self
-                    .clients
-                    .get()
-                    .map_or(chain.is_empty(), |clients| clients.trusts(&uri, &chain));
-                if !trusted {
-                    return Err(unauthenticated("the caller's certificate is not trusted by the leader"));
-                }
-                let identity = PeerIdentity {
-                    not_after_s: said.expires_s.map(|end| end.saturating_sub(1)),
-                    ..PeerIdentity::stated(uri)
-                };
-                rules.certificate(&identity, now_s)
+                let chain = headers.get(CERTIFICATE).ok_or_else(missing)?;
+                self.carried_certificate(chain.as_bytes(), said.expires_s, now_s)
             }
             Proof::Loopback => rules.loopback.clone().ok_or_else(missing),
             Proof::Session => Err(missing()),
         }
+    }
+
+    /// Checks that this node would accept the caller of a failover as an admin. The active cluster sends `credential`.
+    ///
+    /// # Errors
+    /// The reason for the refusal, without the credential.
+    pub fn accepts_admin(&self, credential: &[u8], now_s: u64) -> Result<(), String> {
+        let principal = match credential.strip_prefix(CERTIFICATE_SCHEME) {
+            Some(chain) => self.carried_certificate(chain, None, now_s),
+            None => self.rules.load().bearer(credential, now_s),
+        };
+        let accepted = principal.and_then(|principal| principal.require(Scope::Admin));
+        accepted.map_err(|error| error.problem().detail.clone())
+    }
+
+    fn carried_certificate(&self, value: &[u8], expires_s: Option<u64>, now_s: u64) -> Result<Arc<Principal>, Error> {
+        let (uri, chain) = decode(value).ok_or_else(|| unauthenticated("cannot decode the caller's certificate"))?;
+        // Simulated clients have none.
+        let trusted = self
+            .clients
+            .get()
+            .map_or(chain.is_empty(), |clients| clients.trusts(&uri, &chain));
+        if !trusted {
+            return Err(unauthenticated("the caller's certificate is not trusted by the leader"));
+        }
+        let identity = PeerIdentity {
+            not_after_s: expires_s.map(|end| end.saturating_sub(1)),
+            ..PeerIdentity::stated(uri)
+        };
+        self.rules.load().certificate(&identity, now_s)
     }
 }
 
@@ -91,9 +121,9 @@ mod tests {
             intermediates: vec![Bytes::from_static(b"one"), Bytes::from_static(b"two")],
             ..PeerIdentity::stated("spiffe://m/client/ci")
         };
-        let (uri, chain) = decode(&encode(&identity).unwrap()).unwrap();
+        let (uri, chain) = decode(encode(&identity).unwrap().as_bytes()).unwrap();
         assert_eq!(uri, identity.uri);
         assert_eq!(chain, [b"leaf".to_vec(), b"one".to_vec(), b"two".to_vec()]);
-        assert_eq!(decode(&HeaderValue::from_static("spiffe://m/client/ci !")), None);
+        assert_eq!(decode(b"spiffe://m/client/ci !"), None);
     }
 }

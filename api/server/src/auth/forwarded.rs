@@ -1,7 +1,7 @@
 //! The one header in which a node tells the leader on whose behalf it carries a request.
 //!
-//! Taken only from an authenticated member of this cluster that has not been removed. From everybody else the header
-//! is thrown away unread, and the sender is judged by its own credential.
+//! Accepted only from a current member of this cluster, or from a node of another enrolled cluster. From any other sender
+//! the header is dropped, and the sender's own credential counts.
 
 use std::{net::SocketAddr, sync::Arc};
 

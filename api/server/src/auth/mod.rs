@@ -180,12 +180,17 @@ impl Authenticator {
     /// a member is not known here.
     #[must_use]
     pub fn node(&self, conn: &ConnInfo, now_s: u64) -> Option<NodeIdentity> {
+        self.mesh_node(conn, now_s).filter(|node| node.cluster == self.cluster)
+    }
+
+    /// Returns the node of any cluster of this mesh that a connection comes from, if its certificate is valid.
+    pub(crate) fn mesh_node(&self, conn: &ConnInfo, now_s: u64) -> Option<NodeIdentity> {
         let shown = conn.identity.as_ref()?;
         if shown.has_expired(now_s) || shown.standing.is_withdrawn() {
             return None;
         }
         let identity = node_identity(&shown.uri)?;
-        (identity.mesh == self.mesh && identity.cluster == self.cluster).then_some(identity)
+        (identity.mesh == self.mesh).then_some(identity)
     }
 
     /// Who sends a request.

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use proto::methods::Scope;
 use raft::Consistency;
-use statemachine::{Hash, Refusal};
+use statemachine::{Hash, Origin, Refusal, Role, State};
 use tokio::time::Instant;
 
 use super::Core;
@@ -37,6 +37,27 @@ impl Core {
         (member && is_current).then_some(identity)
     }
 
+    /// Returns the node of another enrolled cluster that a connection comes from.
+    pub(crate) fn remote_node(&self, conn: &raft::env::ConnInfo, now_s: u64) -> Option<NodeIdentity> {
+        let node = self.auth.mesh_node(conn, now_s)?;
+        let is_enrolled = self.handle.view().state().mesh.enrolled(&node.cluster).is_some();
+        (is_enrolled && node.cluster != self.cluster).then_some(node)
+    }
+
+    /// Returns the origin of a command that a call proposes, without an idempotency key.
+    pub(crate) fn origin(&self, call: &Call, reason: &str, ticket: &str) -> Origin {
+        Origin {
+            actor: call.principal.subject.clone(),
+            reason: reason.to_owned(),
+            ticket: ticket.to_owned(),
+            request_id: call.request_id.clone(),
+            transport: call.transport.to_owned(),
+            node: self.handle.node(),
+            received_wall_ms: call.received_wall_ms,
+            idempotency: None,
+        }
+    }
+
     /// Returns true if every member sends the caller's credential with a request that it forwards, so that the leader checks
     /// it.
     pub(crate) fn checks_credentials(&self) -> bool {
@@ -50,21 +71,25 @@ impl Core {
     pub(crate) async fn in_session(&self, secret: &Secret) -> Result<Arc<Principal>, Error> {
         let id = secret.id();
         let here = self.handle.view();
+        // The promotion that fenced this cluster has ended every session that it knows.
+        if here.state().role() == Role::Fenced {
+            return Err(session::unknown());
+        }
         let session = match here.state().mesh.session(id) {
             Some(session) => session.clone(),
             None => {
                 // Made-up secrets cost a share of a round that readers make anyway, and only so many at once.
                 let _permit = self.permits.anonymous()?;
-                let asked = self
-                    .handle
-                    .read(Consistency::Linearizable, Instant::now() + KNOWN_WITHIN);
-                asked
-                    .await?
-                    .state()
-                    .mesh
-                    .session(id)
-                    .cloned()
-                    .ok_or_else(session::unknown)?
+                let until = Instant::now() + KNOWN_WITHIN;
+                let view = match self.is_standby() {
+                    // A session that has just begun is still being replicated.
+                    true => {
+                        self.wait_for(until, |state: &State| state.mesh.session(id).is_some())
+                            .await
+                    }
+                    false => self.handle.read(Consistency::Linearizable, until).await?,
+                };
+                view.state().mesh.session(id).cloned().ok_or_else(session::unknown)?
             }
         };
         session::principal(&session, self.clock.wall_ms())

@@ -1,6 +1,8 @@
 //! State and checks that the pipeline, the services and the watches share.
 
 mod callers;
+mod role;
+pub(crate) mod routing;
 
 use std::sync::Arc;
 
@@ -15,7 +17,7 @@ use crate::{
     Authenticator, Config, Error,
     error::endpoint,
     limits::permits::PermitPools,
-    ports::{NodeFacts, Pause, Presence, Rebalancer, Refusals},
+    ports::{NodeFacts, Pause, Presence, Rebalancer, Refusals, Replication},
     read::{history::History, operation_hub::OperationHub, paging::Pager},
     telemetry::metrics::{Metrics, Shared},
     wire::headers,
@@ -32,6 +34,7 @@ pub(crate) struct Core {
     pub(crate) facts: Arc<dyn NodeFacts>,
     pub(crate) presence: Arc<dyn Presence>,
     pub(crate) rebalancer: Arc<dyn Rebalancer>,
+    pub(crate) replication: Arc<dyn Replication>,
     pub(crate) config: Config,
     pub(crate) metrics: Metrics,
     pub(crate) registry: Shared,
@@ -63,7 +66,7 @@ impl Core {
         self.status.borrow().leader.clone()
     }
 
-    /// `Mesh-Revision`, `Mesh-Epoch` and `Mesh-Leader` of an answer.
+    /// `Mesh-Revision`, `Mesh-Epoch` and `Mesh-Leader` of an answer, and `Mesh-Staleness-Ms` if this cluster is not active.
     pub(crate) fn position_headers(&self, revision: Revision) -> HeaderMap {
         let mut metadata = HeaderMap::with_capacity(6);
         metadata.insert(headers::REVISION, headers::number(revision.0));
@@ -73,6 +76,9 @@ impl Core {
         );
         if let Some(leader) = self.leader_header() {
             metadata.insert(headers::LEADER, leader);
+        }
+        if self.is_standby() {
+            metadata.insert(proto::names::STALENESS_MS, headers::milliseconds(self.staleness()));
         }
         metadata
     }

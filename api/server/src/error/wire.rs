@@ -106,6 +106,7 @@ impl Error {
             ("limit", &problem.limit),
             ("field", &problem.field),
             ("token", &problem.token),
+            ("activeCluster", &problem.active_cluster),
         ] {
             if !text.is_empty() {
                 put(name, text.into());
@@ -118,6 +119,12 @@ impl Error {
         }
         if let Some(leader) = &problem.leader {
             put("leader", serde_json::json!({ "id": leader.id, "api": leader.api }));
+        }
+        if !problem.endpoints.is_empty() {
+            put("endpoints", problem.endpoints.clone().into());
+        }
+        if problem.epoch != 0 {
+            put("epoch", problem.epoch.into());
         }
         if problem.revision != 0 {
             put("revision", problem.revision.into());

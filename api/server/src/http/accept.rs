@@ -29,6 +29,9 @@ use crate::{
 /// Backoff after a failed accept, which may be caused by a passing lack of resources.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
+/// Connections beyond the limits that are kept free for nodes of other clusters.
+const RESERVED_CONNECTIONS: usize = 128;
+
 /// The part of the accept loop that depends on the transport.
 pub(crate) trait Listener {
     type Socket;
@@ -118,6 +121,7 @@ struct LimitError;
 pub(crate) struct Acceptor {
     pipeline: Arc<Pipeline>,
     connections: Arc<Semaphore>,
+    reserved: Arc<Semaphore>,
     /// Connections that have carried no authenticated request, by address.
     anonymous: Arc<Quota<IpAddr>>,
 }
@@ -127,6 +131,7 @@ impl Acceptor {
         let limits = &pipeline.core.config.limits;
         Self {
             connections: Arc::new(Semaphore::new(limits.connections_max)),
+            reserved: Arc::new(Semaphore::new(RESERVED_CONNECTIONS)),
             anonymous: Quota::new(limits.connections_per_address_anonymous_max),
             pipeline: Arc::new(pipeline),
         }
@@ -185,18 +190,27 @@ impl Acceptor {
             metrics.cut.get_or_create(&CutLabels { reason }).inc();
             LimitError
         };
-        let permit = Arc::clone(&self.connections)
-            .try_acquire_owned()
-            .map_err(|_| cut("limit"))?;
-        let share = self
-            .anonymous
-            .take(permits::client_network(info.peer))
-            .ok_or_else(|| cut("address"))?;
+        let (permit, share) = match self.reserve(&info) {
+            Some(permit) => (permit, None),
+            None => {
+                let permit = Arc::clone(&self.connections).try_acquire_owned();
+                let permit = permit.map_err(|_| cut("limit"))?;
+                let share = self.anonymous.take(permits::client_network(info.peer));
+                (permit, Some(share.ok_or_else(|| cut("address"))?))
+            }
+        };
         let guard = ConnectionGuard {
             _permit: permit,
             _counted: GaugeGuard::new(&metrics.connections),
         };
         Ok((guard, Connection::new(info, share)))
+    }
+
+    /// Takes a reserved permit if the connection comes from a node of another enrolled cluster.
+    fn reserve(&self, info: &ConnInfo) -> Option<OwnedSemaphorePermit> {
+        let core = &self.pipeline.core;
+        core.remote_node(info, core.clock.wall_ms() / 1000)?;
+        Arc::clone(&self.reserved).try_acquire_owned().ok()
     }
 
     /// Waits for the connections to end, until shortly after the shutdown deadline.

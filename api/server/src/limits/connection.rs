@@ -31,11 +31,11 @@ pub(crate) enum Verdict {
 }
 
 impl Connection {
-    pub(crate) fn new(info: ConnInfo, anonymous: QuotaPermit<IpAddr>) -> Self {
+    pub(crate) fn new(info: ConnInfo, anonymous: Option<QuotaPermit<IpAddr>>) -> Self {
         Self {
             info,
             activity: Activity::new(),
-            anonymous: Mutex::new(Some(anonymous)),
+            anonymous: Mutex::new(anonymous),
         }
     }
 

@@ -1,15 +1,18 @@
 //! The one way of a mutation: options, dry run or commit, and the answer rebuilt from what was committed.
 
+mod context;
 mod options;
 pub(crate) mod preview;
 
+use std::sync::Arc;
+
 use http::{HeaderMap, HeaderValue};
-use proto::{codes::Code, methods::HttpVerb, v1};
-use raft::{Committed, Consistency};
+use proto::{codes::Code, names, v1};
+use raft::Committed;
 use statemachine::{
-    Answer, ApprovalId, Command, Idempotency, OperationId, Origin, Outcome, PlanId, Position, Record, Recorded,
-    Request, Revision, Stamp,
-    record::{Approvers, Kind},
+    Answer, ApprovalId, Command, Event, OperationId, Outcome, PlanId, Position, Record, Recorded, Request, Revision,
+    Stamp, State,
+    record::{Approvers, Kind, Topology},
 };
 use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
@@ -20,13 +23,10 @@ use crate::{
     core::Core,
     error::REPLAYED,
     read::history::{self, ReadCancellation},
-    wire::{
-        convert::FromRecord,
-        headers::{self, DRY_RUN},
-    },
+    wire::{convert::FromRecord, headers},
 };
 
-pub(crate) use options::Mutation;
+pub(crate) use self::{context::MutationContext, options::Mutation};
 
 /// What is so hard to take back that its target has to be named again.
 const SEVERE: &[&str] = &[
@@ -38,8 +38,10 @@ const SEVERE: &[&str] = &[
 ];
 
 /// The record and revision that a mutation or its dry run returns.
-struct MutationResult {
-    record: Record,
+pub(crate) struct MutationResult {
+    pub(crate) record: Record,
+    /// The unit that was applied, or would be.
+    recorded: Arc<Recorded>,
     /// The moves, if the record is a rebalance plan.
     plan_body: Option<Record>,
     revision: Revision,
@@ -47,7 +49,16 @@ struct MutationResult {
     /// With a dry run: who would have to agree before it takes effect.
     approvers: Approvers,
     /// With a dry run: what it looked at.
-    preview: Option<v1::Preview>,
+    pub(crate) preview: Option<v1::Preview>,
+}
+
+impl MutationResult {
+    pub(crate) fn events(&self) -> &[Event] {
+        match &self.recorded.unit.outcome {
+            Outcome::Applied { events, .. } => events,
+            Outcome::Rejected(_) | Outcome::Staged { .. } | Outcome::Replayed { .. } => &[],
+        }
+    }
 }
 
 /// The record that a mutation is answered with.
@@ -64,6 +75,9 @@ impl ResponseRecord {
     fn of(command: &Command) -> Self {
         if matches!(command, Command::CreatePlan(_) | Command::RollbackPlan(_)) {
             return Self::NewPlan;
+        }
+        if matches!(command, Command::ImportTail(_)) {
+            return Self::Target(Kind::Topology, Topology::ID.to_owned());
         }
         match command.handler().target() {
             Some((kind, id)) => Self::Target(kind, id),
@@ -113,36 +127,40 @@ impl Core {
 
     async fn mutate_inner<R: Mutation, A: FromRecord>(
         &self,
-        call: &Call,
+        call: &Arc<Call>,
         headers: &HeaderMap,
         mut message: R,
         command: impl FnOnce(R) -> Result<Command, Error>,
     ) -> Result<tonic::Response<A>, Error> {
-        let options = message.take_options().merge(headers)?;
-        let mut conditions = options.conditions(headers)?;
-        // Replacing a record whole asks for the ETag of what was looked at; without one it may only be created.
-        let creates = call.method.http.verb == HttpVerb::Put && conditions.if_match.is_none();
-        let asked = !conditions.if_absent;
-        conditions.if_absent |= creates;
-        let key = options.idempotency_key.clone();
-        let idempotency = (!key.is_empty() && !options.dry_run).then(|| {
-            let body = message.encode_to_vec();
-            Idempotency {
-                key,
-                request: options.request_hash(&call.method.path, &body, &conditions),
-            }
-        });
+        let context = self.prepare(call, headers, &mut message)?;
         let command = command(message).inspect_err(|error| {
             // A rule that is looked at before apply, which therefore cannot tell the trail of it.
-            if error.code() == Code::Rule && !options.dry_run {
+            if error.code() == Code::Rule && !context.is_dry_run() {
                 self.note_refusal(call.audit_source(), &call.method.action, String::new(), error);
             }
         })?;
+        let answered = self.execute(&context, command).await?;
+        let body = match &answered.plan_body {
+            Some(body) => A::from_head_and_body(&answered.record, body),
+            None => A::from_record(&answered.record),
+        };
+        let body = body.ok_or_else(|| Error::internal("a record of another kind than the answer's"))?;
+        Ok(self.respond(call, answered, body))
+    }
+
+    /// Checks the confirmation, then commits a command or makes its dry run.
+    pub(crate) async fn execute(&self, context: &MutationContext, command: Command) -> Result<MutationResult, Error> {
+        let MutationContext {
+            call,
+            options,
+            conditions,
+            ..
+        } = context;
         let named = ResponseRecord::of(&command);
         let confirms = match command.handler().target() {
             Some((_, id)) => id,
             None => {
-                options.check_no_etag(&conditions)?;
+                options.check_no_etag(conditions)?;
                 let subject = command.handler().subject();
                 subject
                     .split_once('/')
@@ -150,48 +168,29 @@ impl Core {
                     .unwrap_or_default()
             }
         };
-        // Sent again, it is applied once at most.
-        let keyed = idempotency.is_some() || options.dry_run;
         let severe = SEVERE.contains(&command.handler().action());
         options.check_confirmation(&confirms, severe)?;
         let confirms = if severe { confirms } else { String::new() };
-        let origin = Origin {
-            actor: call.principal.subject.clone(),
-            reason: options.reason,
-            ticket: options.ticket,
-            request_id: call.request_id.clone(),
-            transport: call.transport.to_owned(),
-            node: self.handle.node(),
-            received_wall_ms: call.received_wall_ms,
-            idempotency,
-        };
-        let request = Request {
-            origin,
-            conditions,
-            command,
-        };
+        let request = context.request(command);
         let answered = match options.dry_run {
             true => self.preview(call, request, &named, &confirms).await,
             false => self.commit(call, request, &named).await,
         };
-        let answered = answered.map_err(|error| match error.code() {
-            Code::AlreadyExists if creates && asked => error.if_match_required(),
-            _ => error.of_change(keyed),
-        })?;
-        let body = match &answered.plan_body {
-            Some(body) => A::from_head_and_body(&answered.record, body),
-            None => A::from_record(&answered.record),
-        };
-        let body = body.ok_or_else(|| Error::internal("a record of another kind than the answer's"))?;
+        answered.map_err(|error| match error.code() {
+            Code::AlreadyExists if context.lacks_etag => error.if_match_required(),
+            _ => error.of_change(context.is_repeatable()),
+        })
+    }
+
+    /// Adds the metadata of a mutation to its response.
+    pub(crate) fn respond<A>(&self, call: &Call, answered: MutationResult, body: A) -> tonic::Response<A> {
         let mut metadata = self.position_headers(answered.revision);
         headers::put_etag(&mut metadata, answered.record.meta().etag());
-        if options.dry_run {
-            metadata.insert(DRY_RUN, HeaderValue::from_static("true"));
-        }
         let mut extensions = http::Extensions::new();
         if let Some(preview) = answered.preview {
-            preview::put(&mut metadata, &preview);
-            extensions.insert(preview::FullPreview(preview));
+            preview::attach(&mut metadata, &mut extensions, preview);
+        } else if let Some(lease) = self.lease_since(call.received) {
+            metadata.insert(names::LEASE_MS, headers::milliseconds(lease));
         }
         if answered.approvers != Approvers::None {
             metadata.insert(
@@ -203,11 +202,7 @@ impl Core {
             self.metrics.replayed.inc();
             metadata.insert(REPLAYED, HeaderValue::from_static("true"));
         }
-        Ok(tonic::Response::from_parts(
-            MetadataMap::from_headers(metadata),
-            body,
-            extensions,
-        ))
+        tonic::Response::from_parts(MetadataMap::from_headers(metadata), body, extensions)
     }
 
     /// Proposes a request. If the server has to end before it is committed, the error leaves open what comes of it.
@@ -228,7 +223,11 @@ impl Core {
         let recorded = match committed.answer {
             Answer::Recorded(recorded) => recorded,
             Answer::Refused(rejection) => return Err(rejection.into()),
-            Answer::AlreadyHere | Answer::ReplicationRefused(_) | Answer::Cluster(_) => {
+            Answer::AlreadyHere
+            | Answer::ReplicationRefused(_)
+            | Answer::Cluster(_)
+            | Answer::Batch(_)
+            | Answer::Seed(_) => {
                 return Err(Error::internal("a command was answered as something else"));
             }
         };
@@ -248,7 +247,7 @@ impl Core {
     async fn result_of(
         &self,
         call: &Call,
-        recorded: &Recorded,
+        recorded: &Arc<Recorded>,
         named: &ResponseRecord,
     ) -> Result<MutationResult, Error> {
         let (kind, id) = named.at(recorded.unit.position);
@@ -258,6 +257,7 @@ impl Core {
         };
         Ok(MutationResult {
             record: self.record_of(call, recorded, kind, &id).await?,
+            recorded: Arc::clone(recorded),
             plan_body,
             revision: recorded.unit.position.revision,
             replayed: false,
@@ -338,6 +338,14 @@ impl Core {
         found.ok_or_else(|| Error::not_found(kind.word(), id))
     }
 
+    /// Returns the stamp of a command that is only tried on a state.
+    pub(crate) fn stamp(&self, state: &State) -> Stamp {
+        Stamp {
+            mesh_time_ms: state.mesh.stamp().mesh_time_ms,
+            wall_ms: self.clock.wall_ms(),
+        }
+    }
+
     /// What the request would come to at the mesh's position now.
     async fn preview(
         &self,
@@ -346,18 +354,18 @@ impl Core {
         named: &ResponseRecord,
         confirms: &str,
     ) -> Result<MutationResult, Error> {
-        let view = self.handle.read(Consistency::Linearizable, call.deadline).await?;
+        let view = self.read_active(call.deadline).await?;
         let state = view.state();
-        let stamp = Stamp {
-            mesh_time_ms: state.mesh.stamp().mesh_time_ms,
-            wall_ms: self.clock.wall_ms(),
-        };
         let revision = state.mesh.position().revision;
-        let preview = statemachine::preview(state, &request.stamp(stamp));
+        let preview = statemachine::preview(state, &request.stamp(self.stamp(state)));
         let recorded = match &preview.answer {
             Answer::Recorded(recorded) => recorded,
             Answer::Refused(rejection) => return Err(rejection.clone().into()),
-            Answer::AlreadyHere | Answer::ReplicationRefused(_) | Answer::Cluster(_) => {
+            Answer::AlreadyHere
+            | Answer::ReplicationRefused(_)
+            | Answer::Cluster(_)
+            | Answer::Batch(_)
+            | Answer::Seed(_) => {
                 return Err(Error::internal("a preview was answered as something else"));
             }
         };
@@ -378,6 +386,7 @@ impl Core {
         let changes = !recorded.unit.changes().is_empty();
         Ok(MutationResult {
             record,
+            recorded: Arc::clone(recorded),
             plan_body: (kind == Kind::Plan).then_some(Kind::PlanBody).and_then(find),
             revision,
             replayed: false,

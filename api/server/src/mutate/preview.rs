@@ -6,7 +6,7 @@ use proto::v1::{self, preview::check::Verdict};
 use statemachine::{Check, Outcome, Preview, Record, Revision, Rule, record::OperationState};
 use tonic::metadata::BinaryMetadataValue;
 
-use crate::wire::convert;
+use crate::wire::{convert, headers::DRY_RUN};
 
 /// The metadata of a preview over gRPC.
 pub(crate) const PREVIEW: &str = "mesh-preview-bin";
@@ -43,7 +43,7 @@ pub(crate) fn of(preview: &Preview, outcome: &Outcome, revision: Revision, confi
         steps: begun.map_or_else(Vec::new, |operation| convert::operation(operation).steps),
         confirm: confirm.to_owned(),
         needs_approval: needs.to_owned(),
-        truncated: false,
+        ..v1::Preview::default()
     }
 }
 
@@ -69,8 +69,15 @@ fn not_made(rule: &Rule, why: &str) -> v1::preview::Check {
     }
 }
 
+/// Marks a response as a dry run and adds its preview, for gRPC and for REST.
+pub(crate) fn attach(headers: &mut HeaderMap, extensions: &mut http::Extensions, preview: v1::Preview) {
+    headers.insert(DRY_RUN, HeaderValue::from_static("true"));
+    put(headers, &preview);
+    extensions.insert(FullPreview(preview));
+}
+
 /// Puts the preview into metadata, without the records of its changes where they are too large.
-pub(crate) fn put(headers: &mut HeaderMap, preview: &v1::Preview) {
+fn put(headers: &mut HeaderMap, preview: &v1::Preview) {
     let value = BinaryMetadataValue::from_bytes(&bounded(preview).encode_to_vec());
     if let Ok(value) = HeaderValue::from_bytes(value.as_encoded_bytes()) {
         headers.insert(HeaderName::from_static(PREVIEW), value);

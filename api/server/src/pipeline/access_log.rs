@@ -47,6 +47,8 @@ pub(super) struct Exchange {
     pub(super) other: &'static str,
     pub(super) principal: Option<Arc<Principal>>,
     pub(super) forwarded: bool,
+    /// True for a call between clusters, which is logged and counted only if it is refused.
+    pub(super) is_link: bool,
     /// For traces; disabled where none are made.
     pub(super) span: tracing::Span,
 }
@@ -74,6 +76,9 @@ impl Exchange {
             None if response.status().is_client_error() || response.status().is_server_error() => "refused",
             None => "ok",
         };
+        if self.is_link && code == "ok" {
+            return;
+        }
         let action = self.method.map_or(self.other, |method| method.action.as_str());
         let labels = RequestLabels {
             action,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use http::{header, request::Parts as Head};
+use http::{HeaderMap, header, request::Parts as Head};
 use proto::codes::Code;
 use raft::env::{ConnInfo, PeerIdentity};
 
@@ -15,10 +15,30 @@ use crate::{
 /// The authenticated sender of a request.
 pub(super) struct Caller {
     pub(super) principal: Arc<Principal>,
-    /// True if a member forwarded the request to this node.
-    pub(super) hop: bool,
+    /// The node that forwarded the request, if one did.
+    pub(super) hop: Option<Hop>,
     /// The client certificate of the connection, if it has one.
     pub(super) identity: Option<PeerIdentity>,
+}
+
+/// The kind of node that forwarded a request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Hop {
+    /// A member of this cluster. The request goes no further.
+    Member,
+    /// A node of another cluster. The request may go on to this cluster's leader.
+    Cluster,
+}
+
+impl Caller {
+    /// Adds the client's certificate to the headers, for another node to check. A forwarded request has it already.
+    pub(super) fn attach_certificate(&self, headers: &mut HeaderMap) {
+        if self.principal.proof == Proof::Certificate
+            && let Some(certificate) = self.identity.as_ref().and_then(carried::encode)
+        {
+            headers.insert(carried::CERTIFICATE, certificate);
+        }
+    }
 }
 
 impl Pipeline {
@@ -31,7 +51,9 @@ impl Pipeline {
     ) -> Result<Caller, Error> {
         let now_s = self.core.clock.wall_ms() / 1000;
         if let Some(value) = head.headers.remove(forwarded::HEADER) {
-            if let Some(member) = self.core.member(conn, now_s) {
+            let member = self.core.member(conn, now_s).map(|node| (node, Hop::Member));
+            let sender = member.or_else(|| Some((self.core.remote_node(conn, now_s)?, Hop::Cluster)));
+            if let Some((via, hop)) = sender {
                 let forwarded = forwarded::Forwarded::decode(&value)
                     .ok_or_else(|| Error::invalid(forwarded::HEADER, "not of a form that this node reads"))?;
                 if forwarded.principal.expires_s.is_some_and(|end| end <= now_s) {
@@ -41,13 +63,13 @@ impl Pipeline {
                     ));
                 }
                 let principal = self.forwarded_caller(&forwarded.principal, head, now_s).await?;
-                tracing::debug!(via = %member.node, request_id = %exchange.request_id, "forwarded");
+                tracing::debug!(via = %via.node, cluster = %via.cluster, request_id = %exchange.request_id, "forwarded");
                 exchange.transport = forwarded.transport;
                 exchange.address = forwarded.address;
                 exchange.forwarded = true;
                 return Ok(Caller {
                     principal,
-                    hop: true,
+                    hop: Some(hop),
                     identity: None,
                 });
             }
@@ -66,18 +88,13 @@ impl Pipeline {
         };
         Ok(Caller {
             principal,
-            hop: false,
+            hop: None,
             identity: conn.identity.clone(),
         })
     }
 
     /// The caller of a forwarded request. Until every member sends the caller's credential, the member's word counts.
-    async fn forwarded_caller(
-        &self,
-        said: &Arc<Principal>,
-        head: &mut Head,
-        now_s: u64,
-    ) -> Result<Arc<Principal>, Error> {
+    async fn forwarded_caller(&self, said: &Arc<Principal>, head: &Head, now_s: u64) -> Result<Arc<Principal>, Error> {
         if !self.core.checks_credentials() {
             return Ok(Arc::clone(said));
         }
@@ -86,8 +103,6 @@ impl Pipeline {
         {
             return self.core.in_session(&secret).await;
         }
-        let principal = self.core.auth.carried(said, &head.headers, now_s);
-        head.headers.remove(carried::CERTIFICATE);
-        principal
+        self.core.auth.carried(said, &head.headers, now_s)
     }
 }

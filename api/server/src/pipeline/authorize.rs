@@ -28,7 +28,7 @@ impl Pipeline {
     /// `rate_limited`, which is audited, or `resource_exhausted`.
     pub(super) fn admit(&self, exchange: &Exchange, caller: &Caller, target: &RequestTarget) -> Result<Permit, Error> {
         let subject = &caller.principal.subject;
-        let counted = match caller.hop {
+        let counted = match caller.hop.is_some() {
             true => Ok(()),
             false => self.rate_limiter.take(subject, Instant::now()),
         };
@@ -81,7 +81,7 @@ impl Pipeline {
 pub(super) fn check(method: &Method, caller: &Caller, head: &Head) -> Result<(), Error> {
     caller.principal.require(method.scope)?;
     // The member that received a forwarded request has made the browser checks.
-    if caller.hop {
+    if caller.hop.is_some() {
         return Ok(());
     }
     let proof = caller.principal.proof;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderValue, Request, Response, StatusCode, header, request::Parts as Head};
 use proto::methods::Scope;
+use statemachine::Role;
 use tokio::time::{Instant, timeout_at};
 use tonic::body::Body;
 
@@ -50,7 +51,7 @@ impl Pipeline {
         resources: &mut RequestResources,
     ) -> Result<Response<Body>, Error> {
         match builtin {
-            Builtin::Page(page) => render(page, &self.core, &self.openapi),
+            Builtin::Page(page) => render(page, &self.core, &self.openapi, &head).await,
             Builtin::Grpc(service) => {
                 let request = Request::from_parts(head, resources.take_body(ANONYMOUS_BYTES_MAX));
                 self.stream(service, request, Instant::now() + ANONYMOUS_WITHIN).await
@@ -69,7 +70,7 @@ impl Pipeline {
         match builtin {
             Builtin::Page(page) => {
                 principal.require(Scope::Observe)?;
-                render(page, &self.core, &self.openapi)
+                render(page, &self.core, &self.openapi, &head).await
             }
             Builtin::Grpc(service) => {
                 principal.require(Scope::Read)?;
@@ -127,12 +128,28 @@ impl SystemPage {
     }
 }
 
+/// Returns the reason why the node is not ready, or not in the role that `?role=` asks for. It names no cluster.
+async fn unready(core: &Core, head: &Head) -> Result<Option<String>, Error> {
+    let mut parameters = head.uri.query().unwrap_or_default().split('&');
+    let Some(role) = parameters.find_map(|parameter| parameter.strip_prefix("role=")) else {
+        return Ok(core.unready());
+    };
+    let has_role = match role {
+        // Only the leader knows if the cluster holds its lease.
+        "active" => !core.is_standby() && core.read_active(Instant::now() + ANONYMOUS_WITHIN).await.is_ok(),
+        "passive" => core.handle.view().state().role() == Role::Passive,
+        _ => return Err(Error::invalid("role", "expected active or passive")),
+    };
+    let other_role = || (!has_role).then(|| format!("this cluster is not {role}"));
+    Ok(core.unready().or_else(other_role))
+}
+
 /// Renders a page. Makes no access check.
-fn render(page: SystemPage, core: &Core, openapi: &Bytes) -> Result<Response<Body>, Error> {
+async fn render(page: SystemPage, core: &Core, openapi: &Bytes, head: &Head) -> Result<Response<Body>, Error> {
     let plain = "text/plain; charset=utf-8";
     let (status, kind, body) = match page {
         SystemPage::Live => (StatusCode::OK, plain, Bytes::from_static(b"ok\n")),
-        SystemPage::Ready => match core.unready() {
+        SystemPage::Ready => match unready(core, head).await? {
             None => (StatusCode::OK, plain, Bytes::from_static(b"ok\n")),
             Some(why) => {
                 let text = format!("not ready: {why}\n");

@@ -7,7 +7,7 @@ use proto::methods::Method;
 use tokio::time::Instant;
 
 use super::{access_log::Exchange, authenticate::Caller};
-use crate::call::Call;
+use crate::{auth::carried, call::Call, core::routing::is_failover};
 
 /// An authorized RPC request, without its body.
 pub(super) struct RequestContext<'a> {
@@ -28,8 +28,16 @@ impl RequestContext<'_> {
             standing: self.caller.identity.as_ref().map(|identity| identity.standing.clone()),
             transport: self.exchange.transport,
             deadline: self.deadline,
+            received: self.exchange.started,
             received_wall_ms,
             method: self.method,
+            credential: is_failover(self.method).then(|| self.credential()).flatten(),
         })
+    }
+
+    fn credential(&self) -> Option<Vec<u8>> {
+        let mut headers = self.head.headers.clone();
+        self.caller.attach_certificate(&mut headers);
+        carried::credential(self.caller.principal.proof, &headers)
     }
 }

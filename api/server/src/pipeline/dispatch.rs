@@ -11,7 +11,7 @@ use proto::{
 use tokio::time::{Instant, timeout_at};
 use tonic::body::Body;
 
-use super::{Pipeline, RequestResources, context::RequestContext, deadlines, route::Route};
+use super::{Pipeline, RequestResources, context::RequestContext, deadlines, regions, route::Route};
 use crate::{
     Error,
     call::Call,
@@ -37,11 +37,17 @@ impl Pipeline {
     ) -> Result<Response<Body>, Error> {
         let RequestContext { method, deadline, .. } = context;
         let mut body = resources.take_body(self.core.config.limits.body_bytes_max);
-        match self.route(&context)? {
+        let mut named = None;
+        if regions::may_name_cluster(method) {
+            let all = collect(body, deadline).await?;
+            named = framing::unframe(all.clone()).and_then(|message| regions::named_cluster(method, &message));
+            body = RequestBody::memory(all);
+        }
+        match self.route(&context, named).await? {
             Route::Local => {}
-            Route::Forward => {
+            route @ (Route::Forward | Route::Cluster(_)) => {
                 let body = collect(body, deadline).await?;
-                let response = self.forward(&context, body.clone()).await;
+                let response = self.forward_along(&route, &context, body.clone()).await;
                 let repeatable = || rest::is_repeatable(method, &context.head.headers, framing::unframe(body));
                 return response.map_err(|error| with_retry_advice(method, repeatable, error));
             }
@@ -87,11 +93,13 @@ impl Pipeline {
         }
         let body = resources.take_body(self.core.config.limits.body_bytes_max);
         let body = collect(body, context.deadline).await?;
-        match self.route(&context)? {
+        let message = || rest::request_message(method, variables, head.uri.query(), &body).ok();
+        let named = regions::may_name_cluster(method).then(message).flatten();
+        let named = named.and_then(|message| regions::named_cluster(method, &message));
+        match self.route(&context, named).await? {
             Route::Local => {}
-            Route::Forward => {
-                let response = self.forward(&context, body.clone()).await;
-                let message = || rest::request_message(method, variables, head.uri.query(), &body).ok();
+            route @ (Route::Forward | Route::Cluster(_)) => {
+                let response = self.forward_along(&route, &context, body.clone()).await;
                 let repeatable = || rest::is_repeatable(method, &head.headers, message().map(Bytes::from));
                 return response.map_err(|error| with_retry_advice(method, repeatable, error));
             }
@@ -121,6 +129,18 @@ impl Pipeline {
             Some(ends) => rest::download(method, response, ends, self.core.stop.clone()),
             None => rest::answer(method, response, &options).await,
         }
+    }
+
+    async fn forward_along(
+        &self,
+        route: &Route,
+        context: &RequestContext<'_>,
+        body: Bytes,
+    ) -> Result<Response<Body>, Error> {
+        if let Route::Cluster(id) = route {
+            return self.forward_to_cluster(id, context, body).await;
+        }
+        self.forward(context, body).await
     }
 
     async fn forward_dry_run(&self, context: &RequestContext<'_>, body: Bytes) -> Result<Response<Body>, Error> {

@@ -1,8 +1,8 @@
-//! Carries a request to the leader for a caller that asked for it. One hop, over one HTTP/2 connection that is kept.
+//! Forwards a request to the leader or to another cluster, over one HTTP/2 connection that is kept.
 //!
 //! The leader's answer is read to its end before any of it is passed on: one that breaks off becomes an error that says so.
 
-use std::{sync::Arc, time::Duration};
+use std::{fmt, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, Uri, Version, header};
@@ -15,6 +15,7 @@ use raft::{
     env::{Clock, Dial, PeerIdentity, Purpose, Target},
     error::Leader,
 };
+use statemachine::{ClusterId, MeshId};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
@@ -23,8 +24,8 @@ use super::context::RequestContext;
 use crate::{
     Error,
     auth::{
-        Proof, carried,
         forwarded::{self, Forwarded},
+        node_identity,
     },
     telemetry::trace,
     wire::headers::{REQUEST_ID, ROUTE, TIMEOUT, TRANSPORT_DOWNGRADE},
@@ -50,7 +51,47 @@ const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// How often a request is sent again that the leader has not looked at, because it was closing the connection.
 const RESENDS_MAX: usize = 3;
 
-/// Carries requests to the leader.
+/// The node that a request is forwarded to.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) enum Destination {
+    /// This cluster's leader.
+    Leader(Leader),
+    /// A node of another cluster.
+    Cluster {
+        mesh: MeshId,
+        id: ClusterId,
+        address: String,
+    },
+}
+
+impl Destination {
+    fn address(&self) -> &str {
+        match self {
+            Self::Leader(leader) => &leader.api,
+            Self::Cluster { address, .. } => address,
+        }
+    }
+
+    fn target(&self) -> Target {
+        let (node, purpose) = match self {
+            Self::Leader(leader) => (Some(leader.node), Purpose::Api),
+            Self::Cluster { .. } => (None, Purpose::Link),
+        };
+        let address = self.address().to_owned();
+        Target { node, address, purpose }
+    }
+}
+
+impl fmt::Display for Destination {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Leader(leader) => write!(f, "the leader, node {}", leader.node),
+            Self::Cluster { id, address, .. } => write!(f, "cluster `{id}`, at {address}"),
+        }
+    }
+}
+
+/// Forwards requests to one destination at a time.
 pub(super) struct Forwarder {
     dial: Arc<dyn Dial>,
     /// Knows the members' current keys.
@@ -59,9 +100,9 @@ pub(super) struct Forwarder {
     /// Ends the connection: nothing that goes over it is waited for any more.
     over: CancellationToken,
     clock: Arc<dyn Clock>,
-    current: Mutex<Option<LeaderConnection>>,
+    current: Mutex<Option<KeptConnection>>,
     /// The leader that was connected to last.
-    connecting: Mutex<Option<(Leader, Arc<ConnectLock>)>>,
+    connecting: Mutex<Option<(Destination, Arc<ConnectLock>)>>,
 }
 
 /// Locked while a connection is made, so that all requests that come meanwhile share it: the leader takes only so many new
@@ -69,15 +110,15 @@ pub(super) struct Forwarder {
 type ConnectLock = tokio::sync::Mutex<Option<(Instant, String)>>;
 
 /// The connection that is kept.
-struct LeaderConnection {
-    to: Leader,
+struct KeptConnection {
+    to: Destination,
     /// Who the leader proved to be.
     identity: Option<PeerIdentity>,
     sender: SendRequest<Full<Bytes>>,
     made: Instant,
 }
 
-impl LeaderConnection {
+impl KeptConnection {
     /// Whether further requests can go this way.
     fn is_good(&self, now_s: u64) -> bool {
         let disowned = |identity: &PeerIdentity| identity.standing.is_withdrawn() || identity.has_expired(now_s);
@@ -110,7 +151,7 @@ impl Forwarder {
     /// `unavailable` or `deadline_exceeded`, saying whether the request may have taken effect.
     pub(super) async fn send(
         &self,
-        leader: &Leader,
+        to: &Destination,
         context: &RequestContext<'_>,
         body: Bytes,
         deadline: Instant,
@@ -118,17 +159,17 @@ impl Forwarder {
         let exchange = async {
             let mut resends = 0;
             loop {
-                let mut sender = self.sender(leader, deadline).await?;
-                let request = request(leader, context, body.clone(), deadline)?;
+                let mut sender = self.sender(to, deadline).await?;
+                let request = request(to, context, body.clone(), deadline)?;
                 let sent = Instant::now();
                 match sender.send_request(request).await {
                     Ok(response) => return whole(response).await,
                     Err(error) if is_untouched(&error) && resends < RESENDS_MAX => {
-                        self.forget(leader, sent);
+                        self.forget(to, sent);
                         resends += 1;
                     }
                     Err(error) => {
-                        self.forget(leader, sent);
+                        self.forget(to, sent);
                         return Err(lost(&error));
                     }
                 }
@@ -147,23 +188,20 @@ impl Forwarder {
     }
 
     /// The kept connection, or a new one.
-    async fn sender(&self, leader: &Leader, deadline: Instant) -> Result<SendRequest<Full<Bytes>>, Error> {
-        if let Some(sender) = self.kept(leader) {
+    async fn sender(&self, to: &Destination, deadline: Instant) -> Result<SendRequest<Full<Bytes>>, Error> {
+        if let Some(sender) = self.kept(to) {
             return Ok(sender);
         }
         let unreachable = |why: String| {
-            Error::new(
-                Code::Unavailable,
-                format!("the leader, node {}, cannot be reached from here: {why}", leader.node),
-            )
-            .with(|problem| problem.retry_after_ms = 200)
-            .hint("nothing was changed; try again, or send the request to the leader itself")
+            Error::new(Code::Unavailable, format!("{to}, cannot be reached from here: {why}"))
+                .with(|problem| problem.retry_after_ms = 200)
+                .hint("nothing was changed; try again, or send the request to the leader itself")
         };
         let began = Instant::now();
-        let connecting = self.connecting(leader);
+        let connecting = self.connecting(to);
         let connect = async {
             let mut failed = connecting.lock().await;
-            if let Some(sender) = self.kept(leader) {
+            if let Some(sender) = self.kept(to) {
                 return Ok(sender);
             }
             if let Some((at, why)) = &*failed
@@ -171,7 +209,7 @@ impl Forwarder {
             {
                 return Err(why.clone());
             }
-            let connected = self.connect(leader).await;
+            let connected = self.connect(to).await;
             *failed = connected.as_ref().err().map(|why| (Instant::now(), why.clone()));
             connected
         };
@@ -181,37 +219,29 @@ impl Forwarder {
             .map_err(unreachable)
     }
 
-    fn kept(&self, leader: &Leader) -> Option<SendRequest<Full<Bytes>>> {
+    fn kept(&self, to: &Destination) -> Option<SendRequest<Full<Bytes>>> {
         let current = self.current.lock();
-        let kept = current.as_ref().filter(|kept| kept.to == *leader);
+        let kept = current.as_ref().filter(|kept| kept.to == *to);
         let good = kept.filter(|kept| kept.is_good(self.clock.wall_ms() / 1000));
         good.map(|kept| kept.sender.clone())
     }
 
-    fn connecting(&self, leader: &Leader) -> Arc<ConnectLock> {
+    fn connecting(&self, to: &Destination) -> Arc<ConnectLock> {
         let mut last = self.connecting.lock();
-        if let Some((to, connecting)) = &*last
-            && to == leader
+        if let Some((last, connecting)) = &*last
+            && last == to
         {
             return Arc::clone(connecting);
         }
         let connecting = Arc::new(ConnectLock::new(None));
-        *last = Some((leader.clone(), Arc::clone(&connecting)));
+        *last = Some((to.clone(), Arc::clone(&connecting)));
         connecting
     }
 
     /// Makes a connection and keeps it. The error says why there is none.
-    async fn connect(&self, leader: &Leader) -> Result<SendRequest<Full<Bytes>>, String> {
-        let target = Target {
-            node: Some(leader.node),
-            address: leader.api.clone(),
-            purpose: Purpose::Api,
-        };
-        let (stream, info) = self.dial.dial(&target).await.map_err(|error| error.to_string())?;
-        let key = info.identity.as_ref().and_then(|identity| identity.key);
-        if !self.handle.view().state().cluster.admits_key(leader.node, key) {
-            return Err("the key that it shows was replaced".to_owned());
-        }
+    async fn connect(&self, to: &Destination) -> Result<SendRequest<Full<Bytes>>, String> {
+        let (stream, info) = self.dial.dial(&to.target()).await.map_err(|error| error.to_string())?;
+        self.check_identity(to, info.identity.as_ref())?;
         let mut builder = http2::Builder::new(TokioExecutor::new());
         builder
             .timer(TokioTimer::new())
@@ -227,8 +257,8 @@ impl Forwarder {
                 () = over.cancelled() => {}
             }
         });
-        *self.current.lock() = Some(LeaderConnection {
-            to: leader.clone(),
+        *self.current.lock() = Some(KeptConnection {
+            to: to.clone(),
             identity: info.identity,
             sender: sender.clone(),
             made: Instant::now(),
@@ -236,13 +266,27 @@ impl Forwarder {
         Ok(sender)
     }
 
+    /// Checks the far side of a new connection before a caller's credential is sent to it.
+    fn check_identity(&self, to: &Destination, identity: Option<&PeerIdentity>) -> Result<(), String> {
+        let (is_expected, why) = match to {
+            Destination::Leader(leader) => {
+                let key = identity.and_then(|identity| identity.key);
+                let is_current = self.handle.view().state().cluster.admits_key(leader.node, key);
+                (is_current, "the key that it shows was replaced")
+            }
+            Destination::Cluster { mesh, id, address: _ } => {
+                let node = identity.and_then(|identity| node_identity(&identity.uri));
+                let is_named = node.is_some_and(|node| node.mesh == *mesh && node.cluster == *id);
+                (is_named, "its certificate names another cluster")
+            }
+        };
+        is_expected.then_some(()).ok_or_else(|| why.to_owned())
+    }
+
     /// Forgets the connection over which a request was sent then. One that was made since is good.
-    fn forget(&self, leader: &Leader, sent: Instant) {
+    fn forget(&self, to: &Destination, sent: Instant) {
         let mut current = self.current.lock();
-        if current
-            .as_ref()
-            .is_some_and(|kept| kept.to == *leader && kept.made <= sent)
-        {
+        if current.as_ref().is_some_and(|kept| kept.to == *to && kept.made <= sent) {
             *current = None;
         }
     }
@@ -261,7 +305,7 @@ fn is_untouched(error: &hyper::Error) -> bool {
 }
 
 fn request(
-    leader: &Leader,
+    to: &Destination,
     context: &RequestContext<'_>,
     body: Bytes,
     deadline: Instant,
@@ -272,7 +316,7 @@ fn request(
     let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
     let uri = Uri::builder()
         .scheme("https")
-        .authority(leader.api.as_str())
+        .authority(to.address())
         .path_and_query(path)
         .build();
     let mut request = Request::new(Full::new(body));
@@ -287,6 +331,8 @@ fn request(
     }
     headers.remove(ROUTE);
     headers.remove(TIMEOUT);
+    // The node that the client is connected to adds the routing table.
+    headers.remove(proto::names::ROUTING);
     // Counted here, where the client fell back to.
     headers.remove(TRANSPORT_DOWNGRADE);
     headers.remove("grpc-timeout");
@@ -304,12 +350,7 @@ fn request(
         .encode()
         .ok_or_else(|| Error::internal("a caller that cannot be named in a header"))?;
     headers.insert(HeaderName::from_static(forwarded::HEADER), on_behalf);
-    headers.remove(carried::CERTIFICATE);
-    if caller.principal.proof == Proof::Certificate
-        && let Some(certificate) = caller.identity.as_ref().and_then(carried::encode)
-    {
-        headers.insert(HeaderName::from_static(carried::CERTIFICATE), certificate);
-    }
+    caller.attach_certificate(headers);
     Ok(request)
 }
 
@@ -395,10 +436,10 @@ mod tests {
             Duration::from_secs(20),
             CancellationToken::new(),
         );
-        let leader = Leader {
+        let leader = Destination::Leader(Leader {
             node: NodeId(2),
             api: "api-2:1".to_owned(),
-        };
+        });
         let deadline = Instant::now() + Duration::from_secs(20);
         for connects in [false, true] {
             // Polled in this order, so that all have come before anybody is connected.

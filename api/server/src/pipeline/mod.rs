@@ -9,6 +9,8 @@ mod context;
 mod deadlines;
 mod dispatch;
 mod forwarder;
+mod link;
+mod regions;
 mod route;
 mod target;
 
@@ -23,12 +25,13 @@ use std::{
 
 use bytes::Bytes;
 use futures::FutureExt as _;
-use http::{HeaderValue, Request, Response, header, request::Parts as Head};
+use http::{HeaderMap, HeaderValue, Request, Response, header, request::Parts as Head};
 use proto::{
     codes::Code,
     methods::{Form, Method},
 };
 use raft::env::Dial;
+use statemachine::ClusterId;
 use tokio::time::Instant;
 use tonic::body::Body;
 use tracing::Instrument as _;
@@ -37,12 +40,17 @@ use self::{
     access_log::{ApiKind, Exchange},
     context::RequestContext,
     forwarder::Forwarder,
+    regions::ClusterForwarder,
     target::{RequestTarget, RpcForm},
 };
 use crate::{
     Error,
     core::Core,
-    limits::{connection::Connection, permits::Permit, rate::RateLimiter},
+    limits::{
+        connection::Connection,
+        permits::{Permit, Quota},
+        rate::RateLimiter,
+    },
     rest::{openapi, router::Router},
     services::grpc::{self, Services},
     telemetry::{
@@ -65,6 +73,9 @@ pub(crate) struct Pipeline {
     router: Router,
     rate_limiter: RateLimiter,
     forwarder: Forwarder,
+    clusters: ClusterForwarder,
+    /// Calls in flight on the link, by sending cluster.
+    link_calls: Arc<Quota<ClusterId>>,
     services: Services,
     watches: Arc<watch::Hub>,
     openapi: Bytes,
@@ -97,11 +108,16 @@ impl Pipeline {
         dial: Arc<dyn Dial>,
     ) -> Result<Self, tonic_reflection::server::Error> {
         let connect_within = Duration::from_millis(core.config.deadlines.forward_connect_ms);
-        let (handle, clock) = (core.handle.clone(), Arc::clone(&core.clock));
+        let forwarder = |connect_within| {
+            let (handle, clock) = (core.handle.clone(), Arc::clone(&core.clock));
+            Forwarder::new(Arc::clone(&dial), handle, clock, connect_within, core.over.clone())
+        };
         Ok(Self {
             router: Router::new(),
             rate_limiter: RateLimiter::new(&core.config.limits),
-            forwarder: Forwarder::new(dial, handle, clock, connect_within, core.over.clone()),
+            forwarder: forwarder(connect_within),
+            clusters: ClusterForwarder::new(forwarder(connect_within.min(regions::CONNECT_WITHIN))),
+            link_calls: Quota::new(link::CALLS_PER_CLUSTER_MAX),
             services: Services::new(Arc::clone(&core))?,
             watches,
             openapi: Bytes::from(openapi::document().to_string()),
@@ -132,8 +148,12 @@ impl Pipeline {
         // The span has error level so that log lines of every level carry the request id.
         let span = tracing::error_span!("request", request_id = %request_id);
         let transport = exchange.transport;
-        let traced = span.in_scope(|| trace::request(&head.headers, &request_id, exchange.api.as_str(), transport));
-        exchange.span = traced.clone();
+        if !exchange.is_link {
+            exchange.span =
+                span.in_scope(|| trace::request(&head.headers, &request_id, exchange.api.as_str(), transport));
+        }
+        let traced = exchange.span.clone();
+        let routing = headers::routing(&head.headers).ok().flatten();
         let answer = AssertUnwindSafe(self.run_stages(&mut exchange, connection, head, &mut resources));
         let answer = answer.catch_unwind().instrument(traced).instrument(span);
         let answer = tokio::select! {
@@ -161,12 +181,7 @@ impl Pipeline {
         if bodiless {
             response = outgoing::head_alone(response);
         }
-        if let Ok(id) = HeaderValue::from_str(&exchange.request_id) {
-            response.headers_mut().insert(REQUEST_ID, id);
-        }
-        if let Some(http3) = self.http3.as_ref().filter(|_| exchange.transport != transport::H3) {
-            response.headers_mut().insert(header::ALT_SVC, http3.clone());
-        }
+        self.put_headers(&exchange, routing, response.headers_mut());
         exchange.finish(&response, &self.core.metrics);
         let held = RequestGuards {
             busy,
@@ -175,6 +190,19 @@ impl Pipeline {
         };
         let panics = self.core.metrics.panics.clone();
         response.map(|body| ResponseBody::new(body, held, panics, exchange.request_id))
+    }
+
+    /// Adds the headers that any response may have. `routing` is the version of the client's routing table.
+    fn put_headers(&self, exchange: &Exchange, routing: Option<u64>, headers: &mut HeaderMap) {
+        if let Ok(id) = HeaderValue::from_str(&exchange.request_id) {
+            headers.insert(REQUEST_ID, id);
+        }
+        if let Some(http3) = self.http3.as_ref().filter(|_| exchange.transport != transport::H3) {
+            headers.insert(header::ALT_SVC, http3.clone());
+        }
+        if let Some(known) = routing.filter(|_| exchange.principal.is_some()) {
+            self.put_routing(known, headers);
+        }
     }
 
     /// Runs the stages in order.
@@ -188,6 +216,10 @@ impl Pipeline {
         let limit = self.core.config.limits.header_bytes_max as usize;
         if exchange.transport == transport::H3 && headers::block_bytes(&head.headers) > limit {
             return Err(headers::too_large(limit));
+        }
+        if exchange.is_link {
+            exchange.other = "link";
+            return self.serve_link(connection, exchange.transport, &head, resources).await;
         }
         let target = self.resolve(exchange, &head)?;
         self.check_content_length(&head)?;
@@ -250,6 +282,7 @@ impl Pipeline {
             other: "none",
             principal: None,
             forwarded: false,
+            is_link: link::is_link(head),
             span: tracing::Span::none(),
         };
         if exchange.transport != transport::H3

@@ -6,11 +6,14 @@ use bytes::Bytes;
 use http::Response;
 use proto::{codes::Code, methods::HttpVerb};
 use raft::Leader;
+use statemachine::ClusterId;
 use tokio::time::{Instant, timeout_at};
 use tonic::body::Body;
 
-use super::{Pipeline, context::RequestContext};
-use crate::{Error, auth::Proof, error::CODE, services::rebalance::REBALANCER_LEVEL, wire::headers};
+use super::{Pipeline, authenticate::Hop, context::RequestContext, forwarder::Destination};
+use crate::{
+    Error, auth::Proof, core::routing::is_failover, error::CODE, services::rebalance::REBALANCER_LEVEL, wire::headers,
+};
 
 /// How long a request that the leader has refused to look at waits for another leader.
 const SUCCESSOR_WITHIN: Duration = Duration::from_secs(2);
@@ -28,17 +31,30 @@ pub(super) enum Route {
     PreferLeader,
     /// The leader if the request is a dry run, otherwise this node, which redirects it.
     ForwardDryRun,
+    /// Any node of another cluster.
+    Cluster(ClusterId),
 }
 
 impl Pipeline {
-    /// Chooses the route. Fails if this node's state is damaged or mutations are paused.
-    pub(super) fn route(&self, context: &RequestContext<'_>) -> Result<Route, Error> {
+    /// Chooses the route. `named` is the cluster that the request itself is addressed to.
+    pub(super) async fn route(&self, context: &RequestContext<'_>, named: Option<String>) -> Result<Route, Error> {
+        match self.serving_cluster(context, named).await? {
+            Some(other) => Ok(Route::Cluster(other)),
+            None => self.route_in_cluster(context),
+        }
+    }
+
+    /// Chooses a node of this cluster. Fails if this node's state is damaged or mutations are paused.
+    fn route_in_cluster(&self, context: &RequestContext<'_>) -> Result<Route, Error> {
         let RequestContext {
             method, caller, head, ..
         } = context;
-        let forward = headers::forward(&head.headers)?;
+        let forward = headers::forward(&head.headers)? || caller.hop == Some(Hop::Cluster);
         // Who asks how things are is told, also by a node that has nothing else to say.
-        let about_nodes = matches!(method.action.as_str(), "status.get" | "alarms.list" | "members.list");
+        let about_nodes = matches!(
+            method.action.as_str(),
+            "status.get" | "alarms.list" | "members.list" | "replication.status"
+        );
         if !about_nodes && (self.core.leads() || !method.mutation) {
             self.core.check_serves()?;
         }
@@ -46,7 +62,7 @@ impl Pipeline {
             self.core.check_accepts_mutations()?;
         }
         // One hop: what a member carried here goes no further.
-        if caller.hop || self.core.leads() {
+        if caller.hop == Some(Hop::Member) || self.core.leads() {
             return Ok(Route::Local);
         }
         // Below this level the leader may not know the RPC, so the local service refuses it with the reason.
@@ -67,6 +83,10 @@ impl Pipeline {
         if matches!(method.action.as_str(), "rebalance.plan" | "namespaces.reshape") {
             return Ok(Route::ForwardDryRun);
         }
+        // Only the leader is in contact with the other clusters.
+        if (is_failover(method) || method.action == "upgrade.finalize") && self.core.has_topology() {
+            return Ok(Route::ForwardDryRun);
+        }
         // A session acts for its owner, so the leader itself checks the token that it is traded for.
         if method.action == "sessions.begin" && self.core.checks_credentials() {
             return Ok(Route::Forward);
@@ -75,6 +95,8 @@ impl Pipeline {
         Ok(match method.action.as_str() {
             // Only the leader knows how far the others are behind.
             "status.get" if is_linearizable => Route::PreferLeader,
+            // Only the leader knows the feature levels of the other clusters.
+            "upgrade.status" if is_linearizable && self.core.has_topology() => Route::PreferLeader,
             // Only the leader knows the load, which affects placement.
             "shards.simulate" if is_linearizable => Route::Forward,
             _ => Route::Local,
@@ -120,7 +142,8 @@ impl Pipeline {
     ) -> Result<Response<Body>, Error> {
         self.core.metrics.forwarded.inc();
         tracing::debug!(request_id = %context.exchange.request_id, leader = %leader.node, "carried on");
-        self.forwarder.send(leader, context, body, deadline).await
+        let leader = Destination::Leader(leader.clone());
+        self.forwarder.send(&leader, context, body, deadline).await
     }
 
     /// Returns the leader's response if it is a success and arrives within [`LEADER_WITHIN`].

@@ -5,7 +5,9 @@
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use proto::codes::Code;
-use statemachine::{MeshId, MeshState, Position, Revision, TimelineId, audit::request_hash, codec::Format};
+use statemachine::{
+    MeshId, MeshState, Position, Revision, Role, State, TimelineId, audit::request_hash, codec::Format,
+};
 
 use crate::Error;
 
@@ -167,6 +169,24 @@ pub(crate) fn on_line(position: Position, mesh: &MeshState) -> Result<(), Error>
         return Err(future(revision, head.revision));
     }
     Ok(())
+}
+
+/// Refuses a position on an unknown timeline with `future`, if another cluster may have begun that timeline.
+pub(crate) fn check_replicated(position: Position, state: &State) -> Result<(), Error> {
+    let (mesh, head) = (&state.mesh, state.mesh.position().revision);
+    let may_be_behind = match state.role() {
+        Role::Empty => false,
+        Role::Active => mesh.failover().is_some() && position.revision > head,
+        Role::Passive | Role::Fenced => true,
+    };
+    if !may_be_behind || mesh.timelines().iter().any(|known| known.id == position.timeline) {
+        return Ok(());
+    }
+    let detail = format!(
+        "timeline {} has not been replicated to this node yet",
+        position.timeline
+    );
+    Err(future(position.revision, head).with(|problem| problem.detail = detail))
 }
 
 /// What is needed is gone.

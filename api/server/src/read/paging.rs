@@ -49,8 +49,11 @@ struct PinnedStates {
     keep: Duration,
 }
 
+/// A position with [`View::seeded_at`]. A reseed may replace a damaged state at an unchanged position.
+type PinKey = (Position, u64);
+
 struct Pin {
-    position: Position,
+    key: PinKey,
     mesh: MeshState,
     until: Instant,
 }
@@ -64,25 +67,25 @@ impl PinnedStates {
         }
     }
 
-    fn get(&self, position: Position) -> Option<MeshState> {
+    fn get(&self, key: PinKey) -> Option<MeshState> {
         let now = Instant::now();
         let mut kept = self.kept.lock();
         kept.retain(|pin| pin.until > now);
-        let pin = kept.iter_mut().find(|pin| pin.position == position)?;
+        let pin = kept.iter_mut().find(|pin| pin.key == key)?;
         pin.until = now + self.keep;
         Some(pin.mesh.clone())
     }
 
-    fn put(&self, position: Position, mesh: &MeshState) {
+    fn put(&self, key: PinKey, mesh: &MeshState) {
         let now = Instant::now();
         let mut kept = self.kept.lock();
-        kept.retain(|pin| pin.until > now && pin.position != position);
+        kept.retain(|pin| pin.until > now && pin.key != key);
         if kept.len() >= self.max {
             kept.pop_front();
         }
         if self.max > 0 {
             kept.push_back(Pin {
-                position,
+                key,
                 mesh: mesh.clone(),
                 until: now + self.keep,
             });
@@ -93,6 +96,8 @@ impl PinnedStates {
 /// The parameters of a page. Equal queries return the same items at one revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PageQuery {
+    /// [`View::seeded_at`], so that no cached page outlives a reseed.
+    pub(crate) seeded_at: u64,
     pub(crate) filter: Filter,
     /// The last item of the page before.
     pub(crate) after: Option<String>,
@@ -141,6 +146,7 @@ impl Page {
             });
         }
         let Cursor { position, last } = Cursor::decode(token, &pager.mesh, filter)?;
+        cursor::check_replicated(position, view.state())?;
         cursor::check(position, &view.state().mesh)?;
         Ok(Self {
             view,
@@ -151,6 +157,10 @@ impl Page {
         })
     }
 
+    fn pin_key(&self) -> PinKey {
+        (self.position, self.view.seeded_at())
+    }
+
     /// The mesh as all pages show it.
     ///
     /// # Errors
@@ -159,13 +169,13 @@ impl Page {
         if self.view.position() == self.position {
             return Ok(self.view.state().mesh.clone());
         }
-        if let Some(mesh) = pager.pins.get(self.position) {
+        if let Some(mesh) = pager.pins.get(self.pin_key()) {
             return Ok(mesh);
         }
         let (view, revision) = (self.view.clone(), self.position.revision);
         let read = move |cancellation: &ReadCancellation| history::as_of(&view, revision, cancellation);
         let mesh = pager.history.read(&call.request_id, call.deadline, read).await?;
-        pager.pins.put(self.position, &mesh);
+        pager.pins.put(self.pin_key(), &mesh);
         Ok(mesh)
     }
 
@@ -205,7 +215,7 @@ impl Page {
     /// The cursor of the next page, after an item with this id. Keeps the state for it.
     pub(crate) fn next(&self, pager: &Pager, mesh: Option<&MeshState>, last: String) -> String {
         if let Some(mesh) = mesh {
-            pager.pins.put(self.position, mesh);
+            pager.pins.put(self.pin_key(), mesh);
         }
         Cursor {
             position: self.position,
@@ -217,6 +227,7 @@ impl Page {
     /// What the page answers, at whatever revision.
     pub(crate) fn question(&self) -> PageQuery {
         PageQuery {
+            seeded_at: self.view.seeded_at(),
             filter: self.filter,
             after: self.after.clone(),
             limit: self.limit,
@@ -243,11 +254,12 @@ mod tests {
     use super::*;
     use statemachine::TimelineId;
 
-    fn at(revision: u64) -> Position {
-        Position {
+    fn at(revision: u64) -> PinKey {
+        let position = Position {
             timeline: TimelineId(1),
             revision: Revision(revision),
-        }
+        };
+        (position, 0)
     }
 
     #[tokio::test(start_paused = true)]

@@ -88,7 +88,7 @@ fn operation(method: &Method, schemas: &mut Schemas) -> Value {
     } else if method.leader {
         parameters.push(reference("Mesh-Route"));
     } else {
-        parameters.push(reference("Mesh-Consistency"));
+        parameters.extend(["Mesh-Consistency", "Mesh-Route"].map(reference));
     }
     if method.form == Form::Events {
         parameters.extend(["Last-Event-ID", "Mesh-Transport-Downgrade"].map(reference));
@@ -147,6 +147,11 @@ fn responses(method: &Method, has_etag: bool, schemas: &mut Schemas) -> Value {
         .map(header)
         .into_iter()
         .collect();
+    headers.extend([header(if method.mutation {
+        "Mesh-Lease-Ms"
+    } else {
+        "Mesh-Staleness-Ms"
+    })]);
     let is_page = PAGES.contains(&method.name.as_str());
     if has_etag || is_page {
         headers.extend([header("ETag")]);
@@ -216,7 +221,8 @@ fn answered(method: &Method, schemas: &mut Schemas) -> Value {
 /// Whether there is a setting that says who has to agree to it.
 fn may_wait(method: &Method) -> bool {
     let rule = statemachine::record::definition(&format!("approvals.{}", method.action));
-    rule.is_some_and(|rule| !rule.unit.choices().is_empty())
+    // A failback falls under the rule for promotions.
+    rule.is_some_and(|rule| !rule.unit.choices().is_empty()) || method.action == "clusters.failback"
 }
 
 fn add_pages(paths: &mut Map<String, Value>) {
@@ -240,6 +246,8 @@ fn add_pages(paths: &mut Map<String, Value>) {
         true,
     );
     ready["responses"]["503"] = json!({ "description": "Not ready.", "content": plain });
+    ready["description"] =
+        "With `?role=active` or `?role=passive`, the node's cluster must also have that role.".into();
     let mut metrics = page("Metrics", "Metrics in Prometheus' text form.", false);
     metrics["description"] = "Needs the scope `mesh.observe`.".into();
     let mut openapi = page("OpenApi", "This document.", true);
@@ -280,7 +288,7 @@ fn request_headers() -> Value {
         ),
         header(
             "Mesh-Route",
-            "What a follower does with a request that only the leader answers.",
+            "With `forward`, a follower passes the request on to its leader, and a passive cluster to the active one.",
             json!({ "type": "string", "enum": ["redirect", "forward"], "default": "redirect" }),
         ),
         header(
@@ -319,6 +327,8 @@ fn response_headers() -> Value {
         "Mesh-Revision": header("The mesh revision that the answer shows.", integer()),
         "Mesh-Epoch": header("The mesh's fencing number.", integer()),
         "Mesh-Leader": header("The leader's API endpoint, as the node knows it.", json!({ "type": "string" })),
+        "Mesh-Lease-Ms": header("Under lease fencing: the time from the request's arrival to the end of the lease.", integer()),
+        "Mesh-Staleness-Ms": header("On a cluster that is not active: the maximum age of the data.", integer()),
         "Mesh-Request-Id": header("As in logs and the audit trail.", json!({ "type": "string" })),
         "Mesh-Dry-Run": header("`true` where nothing was changed.", json!({ "type": "boolean" })),
         "Mesh-Approval-Needed": header("With a dry run: who would have to agree before it takes effect.", json!({
@@ -356,6 +366,9 @@ fn problem() -> Value {
             "field": text("With `invalid_argument`: the field."),
             "revision": integer("With `compacted`: the oldest revision that can be had; with `diverged`: where the timeline was cut."),
             "retryAfterMs": integer("When to try again."),
+            "activeCluster": text("With `not_active`: the active cluster, if it is known."),
+            "endpoints": { "type": "array", "items": { "type": "string" }, "description": "The active cluster's endpoints." },
+            "epoch": integer("The active cluster's epoch."),
             "token": text("With a watch that was ended: where to go on."),
             "preview": { "$ref": "#/components/schemas/Preview", "description": "With a dry run that was refused: the checks." },
         },

@@ -20,7 +20,7 @@ impl Api {
 
     /// How the peers are, as far as this node can tell.
     pub(super) fn census(&self, mesh: &MeshState) -> Census {
-        let leads = self.core.handle.status().is_leader();
+        let leads = self.core.handle.status().is_leader() && !self.core.is_standby();
         Census::of(mesh).heard(leads, self.core.presence.mass_silence())
     }
 

@@ -7,7 +7,7 @@ use proto::{
     methods::{self, Scope},
     v1::{self, auth_service_server::AuthService},
 };
-use statemachine::{BeginSession, Command, Conditions, EndSessions, Hash, Origin, Outcome, Rejection, Revision};
+use statemachine::{BeginSession, Command, Conditions, EndSessions, Hash, Outcome, Rejection, Revision};
 use tonic::{Request, Response, Status, metadata::MetadataMap};
 
 use super::{Api, ServiceRequest};
@@ -208,21 +208,14 @@ impl Api {
         headers::no_etag(&received.headers)?;
         let (call, handle) = (&received.call, &self.core.handle);
         let request = statemachine::Request {
-            origin: Origin {
-                actor: call.principal.subject.clone(),
-                reason: reason.to_owned(),
-                ticket: ticket.to_owned(),
-                request_id: call.request_id.clone(),
-                transport: call.transport.to_owned(),
-                node: handle.node(),
-                received_wall_ms: call.received_wall_ms,
-                idempotency: None,
-            },
+            origin: self.core.origin(call, reason, ticket),
             conditions: Conditions::default(),
             command,
         };
         let carried = handle.propose_anywhere(request, call.deadline).await?;
-        let revision = carried.revision.ok_or(Rejection::MeshNotInitialized)?;
+        let revision = carried
+            .revision
+            .ok_or(carried.refused.unwrap_or(Rejection::MeshNotInitialized))?;
         match handle.view().unit(revision)?.map(|unit| unit.unit.outcome.clone()) {
             Some(Outcome::Rejected(rejection)) => Err(rejection.into()),
             Some(Outcome::Applied { .. } | Outcome::Staged { .. } | Outcome::Replayed { .. }) | None => Ok(revision),

@@ -8,7 +8,7 @@ use proto::{
     v1::{self, backup_service_server::BackupService},
 };
 use raft::Consistency;
-use statemachine::{Conditions, Origin, Outcome, RecordBackup, Rejection};
+use statemachine::{Conditions, RecordBackup, Role};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
@@ -93,18 +93,12 @@ impl Api {
     /// Without a quorum a backup is all that is left to be taken; then the node's log alone says so.
     async fn note_backup(&self, received: &ServiceRequest<v1::SaveBackupRequest>) -> Result<(), Error> {
         let (call, handle) = (&received.call, &self.core.handle);
-        let v1::SaveBackupRequest { reason, ticket } = received.message.clone();
+        let v1::SaveBackupRequest { reason, ticket } = &received.message;
+        if handle.view().state().role() == Role::Empty {
+            self.core.check_not_standby()?;
+        }
         let request = statemachine::Request {
-            origin: Origin {
-                actor: call.principal.subject.clone(),
-                reason,
-                ticket,
-                request_id: call.request_id.clone(),
-                transport: call.transport.to_owned(),
-                node: handle.node(),
-                received_wall_ms: call.received_wall_ms,
-                idempotency: None,
-            },
+            origin: self.core.origin(call, reason, ticket),
             conditions: Conditions::default(),
             command: RecordBackup {
                 mesh: self.core.mesh().clone(),
@@ -119,21 +113,13 @@ impl Api {
         } else {
             call.deadline
         };
-        let carried = match handle.propose_anywhere(request, deadline).await {
+        match self.record_node_action(call, request, deadline).await {
             Err(error) if local && error.is_retryable() => {
                 tracing::warn!(request_id = %call.request_id, actor = %call.principal.subject, %error, "a backup is \
                     taken that the audit trail cannot be told of");
-                return Ok(());
+                Ok(())
             }
-            carried => carried?,
-        };
-        let unit = match carried.revision {
-            Some(revision) => handle.view().unit(revision)?,
-            None => return Err(Rejection::MeshNotInitialized.into()),
-        };
-        match unit.map(|unit| unit.unit.outcome.clone()) {
-            Some(Outcome::Rejected(rejection)) => Err(rejection.into()),
-            Some(Outcome::Applied { .. } | Outcome::Staged { .. } | Outcome::Replayed { .. }) | None => Ok(()),
+            recorded => Ok(recorded??),
         }
     }
 }

@@ -6,8 +6,8 @@ use std::{collections::BTreeMap, time::Duration};
 
 use proto::codes::Code;
 use statemachine::{
-    Answer, ChangeNodes, Conditions, Idempotency, NodeAction, Origin, Outcome, RecordChange, Request, Stamp,
-    audit::request_hash, protection, record::Approvers,
+    Answer, ChangeNodes, Conditions, Idempotency, NodeAction, Origin, Outcome, RecordChange, Rejection, Request,
+    audit::request_hash, cluster::NoteKind, protection, record::Approvers,
 };
 use tokio::time::Instant;
 use tonic::Response;
@@ -15,6 +15,7 @@ use tonic::Response;
 use super::{Api, ServiceRequest};
 use crate::{
     Error,
+    call::Call,
     error::REPLAYED,
     wire::headers::{self, APPROVAL_NEEDED, DRY_RUN, IDEMPOTENCY_KEY, REASON, TICKET},
 };
@@ -155,15 +156,67 @@ impl Api {
         {
             return Err(self.refused(received, change, error));
         }
+        if self.core.is_standby() {
+            return self.decide_in_cluster(&received.call, change).await;
+        }
         if self.core.handle.view().state().mesh.feature_level() < LEVEL {
             return Ok(ChangeMode::New);
         }
         let request = self.noted(received, change)?;
         let committed = self.core.handle.propose(request, received.call.deadline).await?;
+        // An active cluster without its lease must also be able to replace a node.
+        if let Answer::Refused(Rejection::NotActive { .. }) = committed.answer {
+            return self.decide_in_cluster(&received.call, change).await;
+        }
         if let Some(waits) = self.core.waits(&received.call, &committed.answer).await {
             return Err(waits);
         }
         way(&committed.answer)
+    }
+
+    /// Approves and records a change through the cluster's own trail.
+    async fn decide_in_cluster(&self, call: &Call, change: &Change) -> Result<ChangeMode, Error> {
+        let origin = self.core.origin(call, &change.reason, &change.ticket);
+        let terms = change.terms.iter().map(|(name, value)| format!(" {name}={value}"));
+        let target: String = std::iter::once(change.subject.clone()).chain(terms).collect();
+        self.require_endorsements(call, &origin, &target).await?;
+        self.write_note(call, NoteKind::Change, &origin, &target, call.deadline)
+            .await?;
+        Ok(ChangeMode::New)
+    }
+
+    /// Records what this node does on its own: in the audit trail if possible, otherwise in the cluster's trail.
+    pub(super) async fn record_node_action(
+        &self,
+        call: &Call,
+        request: Request,
+        deadline: Instant,
+    ) -> Result<Result<(), Rejection>, raft::Error> {
+        let (handle, origin) = (&self.core.handle, request.origin.clone());
+        if !self.core.is_standby() {
+            if let Some(revision) = handle.propose_anywhere(request, deadline).await?.revision {
+                return Ok(
+                    match handle
+                        .view()
+                        .unit(revision)?
+                        .as_deref()
+                        .map(|found| &found.unit.outcome)
+                    {
+                        Some(Outcome::Rejected(rejection)) => Err(rejection.clone()),
+                        Some(Outcome::Applied { .. } | Outcome::Staged { .. } | Outcome::Replayed { .. }) | None => {
+                            Ok(())
+                        }
+                    },
+                );
+            }
+            if !self.core.has_topology() {
+                return Ok(Err(Rejection::MeshNotInitialized));
+            }
+        }
+        let target = format!("node/{}", handle.node());
+        self.write_note(call, NoteKind::NodeReport, &origin, &target, deadline)
+            .await
+            .map(Ok)
     }
 
     /// Whether the same change was asked for under the same key.
@@ -173,10 +226,7 @@ impl Api {
         if change.idempotency.is_none() || mesh.feature_level() < LEVEL {
             return Ok(false);
         }
-        let stamp = Stamp {
-            mesh_time_ms: mesh.stamp().mesh_time_ms,
-            wall_ms: self.core.clock.wall_ms(),
-        };
+        let stamp = self.core.stamp(view.state());
         let preview = statemachine::preview(view.state(), &self.noted(received, change)?.stamp(stamp));
         let Answer::Recorded(recorded) = &preview.answer else {
             return Ok(false);
@@ -208,11 +258,14 @@ impl Api {
     /// where things are not as they should be.
     pub(super) async fn tell<T>(&self, received: &ServiceRequest<T>, change: &Change) -> Result<(), Error> {
         let handle = &self.core.handle;
-        if handle.view().state().mesh.feature_level() < LEVEL || !handle.status().quorum.ok {
+        let has_trail = self.core.is_standby() || handle.view().state().mesh.feature_level() >= LEVEL;
+        if !has_trail || !handle.status().quorum.ok {
             return Ok(());
         }
         let deadline = received.call.deadline.min(Instant::now() + NOTE_WITHIN);
-        let told = handle.propose_anywhere(self.noted(received, change)?, deadline).await;
+        let told = self
+            .record_node_action(&received.call, self.noted(received, change)?, deadline)
+            .await;
         if let Err(error) = told {
             tracing::warn!(request_id = %received.call.request_id, %error, "the audit trail could not be told of a change");
         }
@@ -232,14 +285,8 @@ impl Api {
         };
         Ok(Request {
             origin: Origin {
-                actor: call.principal.subject.clone(),
-                reason: change.reason.clone(),
-                ticket: change.ticket.clone(),
-                request_id: call.request_id.clone(),
-                transport: call.transport.to_owned(),
-                node: self.core.handle.node(),
-                received_wall_ms: call.received_wall_ms,
                 idempotency: change.idempotency.clone(),
+                ..self.core.origin(call, &change.reason, &change.ticket)
             },
             conditions: Conditions::default(),
             command,
@@ -257,8 +304,10 @@ fn way(answer: &Answer) -> Result<ChangeMode, Error> {
             Outcome::Staged { .. } => Err(Error::internal("a change that waits was taken for one that is made")),
         },
         Answer::Refused(rejection) => Err(Error::from(rejection.clone())),
-        Answer::AlreadyHere | Answer::ReplicationRefused(_) | Answer::Cluster(_) => {
-            Err(Error::internal("a note was answered as something else"))
-        }
+        Answer::AlreadyHere
+        | Answer::ReplicationRefused(_)
+        | Answer::Cluster(_)
+        | Answer::Batch(_)
+        | Answer::Seed(_) => Err(Error::internal("a note was answered as something else")),
     }
 }

@@ -184,8 +184,18 @@ impl Api {
             shards: Some(shards(mesh, &census)),
             unhealthy_reason,
             unhealthy_hint,
+            role: self.role_name(&view).to_owned(),
+            active_cluster: self.core.routing().map(|table| table.active).unwrap_or_default(),
         };
         self.at(mesh.position().revision, answer)
+    }
+
+    /// Returns the cluster's role, or an empty string if the mesh has one cluster.
+    fn role_name(&self, view: &View) -> &'static str {
+        match self.core.has_topology() || self.core.is_standby() {
+            true => view.state().role().word(),
+            false => "",
+        }
     }
 }
 

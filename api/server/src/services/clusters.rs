@@ -1,22 +1,20 @@
 //! `ClusterDescriptorService`
 
-use proto::v1::{self, cluster_descriptor_service_server::ClusterDescriptorService};
+use proto::v1::{self, cluster::Readiness, cluster_descriptor_service_server::ClusterDescriptorService};
 use statemachine::{
-    ApplyCluster, ClusterId, DemoteCluster, PromoteCluster,
-    record::{ClusterSpec, Fencing, PRIORITY_DEFAULT},
+    ApplyCluster, FailoverCause, MeshState,
+    record::{Cluster, ClusterSpec, Fencing, PRIORITY_DEFAULT},
 };
 use tonic::{Request, Response, Status};
 
-use super::{Api, ServiceRequest};
+use super::{Api, ServiceRequest, cluster_id};
 use crate::{
     Error,
+    call::Call,
+    core::routing,
     read::{cursor::Filter, filter, paging::Page},
-    wire::convert,
+    wire::{convert, headers::SkipNotModified},
 };
-
-fn cluster_id(text: &str) -> Result<ClusterId, Error> {
-    ClusterId::new(text).map_err(|error| Error::invalid("id", error.to_string()))
-}
 
 #[tonic::async_trait]
 impl ClusterDescriptorService for Api {
@@ -35,7 +33,10 @@ impl ClusterDescriptorService for Api {
             let cluster = mesh
                 .cluster(&id)
                 .ok_or_else(|| Error::not_found("cluster", id.as_str()))?;
-            Ok(self.record(mesh.position().revision, cluster.meta.etag(), convert::cluster(cluster)))
+            let response = self.record(mesh.position().revision, cluster.meta.etag(), describe(mesh, cluster));
+            Ok(self
+                .with_readiness(&received.call, response, std::slice::from_mut)
+                .await)
         })
         .await
     }
@@ -70,30 +71,76 @@ impl ClusterDescriptorService for Api {
         &self,
         request: Request<v1::PromoteClusterRequest>,
     ) -> Result<Response<v1::Cluster>, Status> {
-        let command = |message: v1::PromoteClusterRequest| {
-            Ok(PromoteCluster {
-                id: cluster_id(&message.id)?,
-            }
-            .into())
-        };
-        self.core.mutate(request, command).await
+        self.answer_mutation(request, |context, message| {
+            self.promote_cluster_to_active(context, message)
+        })
+        .await
     }
 
     async fn demote_cluster(
         &self,
         request: Request<v1::DemoteClusterRequest>,
     ) -> Result<Response<v1::Cluster>, Status> {
-        let command = |message: v1::DemoteClusterRequest| {
-            Ok(DemoteCluster {
-                id: cluster_id(&message.id)?,
-            }
-            .into())
-        };
-        self.core.mutate(request, command).await
+        self.answer_mutation(request, |context, message| {
+            self.fail_over(context, FailoverCause::Demote, message.id)
+        })
+        .await
+    }
+
+    async fn failback_cluster(
+        &self,
+        request: Request<v1::FailbackClusterRequest>,
+    ) -> Result<Response<v1::Cluster>, Status> {
+        self.answer_mutation(request, |context, message| {
+            self.fail_over(context, FailoverCause::Failback, message.id)
+        })
+        .await
+    }
+}
+
+/// Converts a descriptor, and adds the fields that come from the topology.
+pub(super) fn describe(mesh: &MeshState, cluster: &Cluster) -> v1::Cluster {
+    let failover = mesh
+        .failover()
+        .filter(|failover| failover.from == cluster.id || failover.to == cluster.id);
+    v1::Cluster {
+        api_endpoints: routing::endpoints(mesh, &cluster.id),
+        operation: failover
+            .map(|failover| failover.operation.to_string())
+            .unwrap_or_default(),
+        ..convert::cluster(cluster)
     }
 }
 
 impl Api {
+    /// Sets the readiness of the enrolled passive clusters in a response. It changes without their ETags.
+    async fn with_readiness<A>(
+        &self,
+        call: &Call,
+        mut response: Response<A>,
+        clusters: fn(&mut A) -> &mut [v1::Cluster],
+    ) -> Response<A> {
+        if !self.core.has_topology() {
+            return response;
+        }
+        let status = self.core.replication.status(call.deadline).await;
+        for cluster in clusters(response.get_mut()) {
+            if cluster.state() == v1::cluster::State::Passive && !cluster.api_endpoints.is_empty() {
+                let is_ready = status
+                    .clusters
+                    .iter()
+                    .any(|found| found.id == cluster.id && found.can_take_over);
+                cluster.set_readiness(if is_ready {
+                    Readiness::Ready
+                } else {
+                    Readiness::NotReady
+                });
+            }
+        }
+        response.extensions_mut().insert(SkipNotModified);
+        response
+    }
+
     async fn list_clusters_page(
         &self,
         received: ServiceRequest<v1::ListClustersRequest>,
@@ -108,7 +155,7 @@ impl Api {
         let matching = mesh
             .clusters_after(after.as_ref())
             .filter(|cluster| wanted.selects(cluster));
-        let records = matching.map(|cluster| convert::cluster(cluster));
+        let records = matching.map(|cluster| describe(&mesh, cluster));
         let (items, next_cursor) = page.fill(&self.core.pager, Some(&mesh), records, |last| last.id.clone());
         let answer = v1::ListClustersResponse {
             items,
@@ -117,6 +164,9 @@ impl Api {
             epoch: mesh.epoch().0,
             version_vector: convert::version_vector(&mesh),
         };
-        Ok(self.page(&page, answer))
+        let response = self.page(&page, answer);
+        Ok(self
+            .with_readiness(&received.call, response, |page| &mut page.items)
+            .await)
     }
 }

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use proto::v1::{self, config_service_server::ConfigService};
-use raft::{Consistency, View};
+use raft::View;
 use statemachine::{
-    Record, Recorded, Rejection, Revision, RollbackConfig, SetConfig,
+    Record, Recorded, Rejection, Revision, RollbackConfig, SetConfig, SetConfigWithWitness,
     record::{Config, Definition, EXTRA_WEIGHT, Kind, Overrides, Settings, definition},
 };
 use tonic::{Request, Response, Status};
@@ -13,7 +13,7 @@ use tonic::{Request, Response, Status};
 use super::{
     Api, ServiceRequest,
     history_loss::RetainedHistory,
-    settings::{check_scorer, definition_or_weight, is_null, number},
+    settings::{NO_ADDRESS, address, check_scorer, definition_or_weight, is_null, number},
 };
 use crate::{
     Error,
@@ -43,12 +43,13 @@ impl ConfigService for Api {
         let before = self.core.handle.view();
         let settings = before.state().mesh.settings().clone();
         let scorers = self.core.rebalancer.scorer_names();
-        let command = move |message: v1::PatchConfigRequest| {
+        let command = move |mut message: v1::PatchConfigRequest| {
             let current = current?;
             let mut command = SetConfig {
                 set: Overrides::new(),
                 reset: Vec::new(),
             };
+            let witness = message.settings.remove(Config::WITNESS).map(address).transpose()?;
             for (name, value) in message.settings {
                 if settings.unknown.contains_key(&name) && is_null(&value) {
                     command.reset.push(name);
@@ -71,6 +72,13 @@ impl ConfigService for Api {
                     Some(value) => drop(command.set.insert(stored, value)),
                     None => command.reset.push(stored),
                 }
+            }
+            if let Some(witness) = witness {
+                return Ok(SetConfigWithWitness {
+                    settings: command,
+                    witness,
+                }
+                .into());
             }
             if command.set.is_empty() && command.reset.is_empty() {
                 return Err(Error::invalid("settings", "name at least one setting"));
@@ -125,7 +133,7 @@ impl Api {
 
     /// What was set at a revision.
     async fn config_at(&self, call: &Call, to: Revision) -> Result<Overrides, Error> {
-        let view = self.core.handle.read(Consistency::Linearizable, call.deadline).await?;
+        let view = self.core.read_active(call.deadline).await?;
         let newest = view.position().revision;
         if to.0 == 0 || to > newest {
             let why = format!("name a revision from 1 to {newest}; `mesh config history` shows which there are");
@@ -220,6 +228,14 @@ fn version(recorded: &Recorded) -> Option<v1::ConfigVersion> {
         unit: api_records::UNKNOWN_UNIT.to_owned(),
         ..v1::config_version::Change::default()
     });
+    let earlier = of(&change.before).and_then(|before| before.witness.clone());
+    let witness = (earlier != after.witness).then(|| v1::config_version::Change {
+        name: Config::WITNESS.to_owned(),
+        before_text: earlier.as_deref().unwrap_or(NO_ADDRESS).to_owned(),
+        after_text: after.witness.as_deref().unwrap_or(NO_ADDRESS).to_owned(),
+        unit: api_records::ADDRESS_UNIT.to_owned(),
+        ..v1::config_version::Change::default()
+    });
     Some(v1::ConfigVersion {
         revision: unit.position.revision.0,
         version: after.meta.version,
@@ -227,7 +243,7 @@ fn version(recorded: &Recorded) -> Option<v1::ConfigVersion> {
         actor: unit.origin.actor.clone(),
         reason: unit.origin.reason.clone(),
         ticket: unit.origin.ticket.clone(),
-        changes: changes.chain(weights).chain(unknown).collect(),
+        changes: changes.chain(witness).chain(weights).chain(unknown).collect(),
         rollback_of: after.rollback_of.map_or(0, |revision| revision.0),
     })
 }

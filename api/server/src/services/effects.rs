@@ -51,7 +51,11 @@ fn of(mesh: &MeshState, approval: &Approval, effects: &Effects) -> Vec<v1::appro
     // An operation gets its id when it begins.
     let placeholder = OperationId::at(approval.asked).to_string();
     let real = |text: &str| text.replace(&placeholder, "(new)");
-    let puts = effects.puts.iter().map(|put| (put.kind(), put.id(), Some(put)));
+    let puts = effects
+        .puts
+        .iter()
+        .filter(|put| put.kind() != Kind::Topology)
+        .map(|put| (put.kind(), put.id(), Some(put)));
     let deletes = effects.deletes.iter();
     let deletes = deletes.filter(|(kind, _)| matches!(kind, Kind::Peer | Kind::Cluster));
     let deletes = deletes.map(|(kind, id)| (*kind, id.clone(), None));
@@ -124,6 +128,7 @@ fn fields(record: &Record) -> BTreeMap<String, String> {
         | Record::Certificate(_)
         | Record::Approval(_)
         | Record::Session(_)
+        | Record::Topology(_)
         | Record::Plan(_)
         | Record::PlanBody(_)
         | Record::Rebalancer(_) => Ok(Value::Null),
@@ -138,6 +143,7 @@ fn settings(config: &Config) -> Value {
     let items = convert::config(config).items.into_iter();
     let shown = items.map(|item| {
         let value = match item.choice.is_empty() {
+            true if item.name == Config::WITNESS => Value::from(item.text),
             true => Value::from(item.value),
             false => Value::from(item.choice),
         };

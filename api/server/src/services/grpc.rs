@@ -13,7 +13,7 @@ use proto::{
         namespace_service_server::NamespaceServiceServer, node_service_server::NodeServiceServer,
         operation_service_server::OperationServiceServer, peer_service_server::PeerServiceServer,
         presence_service_server::PresenceServiceServer, rebalance_service_server::RebalanceServiceServer,
-        shard_service_server::ShardServiceServer,
+        replication_service_server::ReplicationServiceServer, shard_service_server::ShardServiceServer,
     },
 };
 use tonic::{Status, body::Body, server::NamedService};
@@ -41,6 +41,7 @@ pub(crate) enum ServiceId {
     Shards,
     Presence,
     Rebalance,
+    Replication,
     Config,
     Backup,
     Node,
@@ -66,6 +67,7 @@ impl ServiceId {
             "meshkit.v1.ShardService" => Some(Self::Shards),
             "meshkit.v1.PresenceService" => Some(Self::Presence),
             "meshkit.v1.RebalanceService" => Some(Self::Rebalance),
+            "meshkit.v1.ReplicationService" => Some(Self::Replication),
             "meshkit.v1.ConfigService" => Some(Self::Config),
             "meshkit.v1.NodeService" => Some(Self::Node),
             "meshkit.v1.BackupService" => Some(Self::Backup),
@@ -91,6 +93,7 @@ pub(crate) struct Services {
     shards: ShardServiceServer<services::Api>,
     presence: PresenceServiceServer<services::Api>,
     rebalance: RebalanceServiceServer<services::Api>,
+    replication: ReplicationServiceServer<services::Api>,
     config: ConfigServiceServer<services::Api>,
     node: NodeServiceServer<services::Api>,
     backup: BackupServiceServer<services::Api>,
@@ -119,6 +122,7 @@ impl Services {
             shards: ShardServiceServer::from_arc(Arc::clone(&api)).max_decoding_message_size(limit),
             presence: PresenceServiceServer::from_arc(Arc::clone(&api)).max_decoding_message_size(limit),
             rebalance: RebalanceServiceServer::from_arc(Arc::clone(&api)).max_decoding_message_size(limit),
+            replication: ReplicationServiceServer::from_arc(Arc::clone(&api)).max_decoding_message_size(limit),
             config: ConfigServiceServer::from_arc(Arc::clone(&api)).max_decoding_message_size(limit),
             node: NodeServiceServer::from_arc(Arc::clone(&api)).max_decoding_message_size(limit),
             backup: BackupServiceServer::from_arc(Arc::clone(&api)).max_decoding_message_size(limit),
@@ -142,6 +146,7 @@ impl Services {
             ServiceId::Shards => self.shards.clone().call(request).await,
             ServiceId::Presence => self.presence.clone().call(request).await,
             ServiceId::Rebalance => self.rebalance.clone().call(request).await,
+            ServiceId::Replication => self.replication.clone().call(request).await,
             ServiceId::Config => self.config.clone().call(request).await,
             ServiceId::Node => self.node.clone().call(request).await,
             ServiceId::Backup => self.backup.clone().call(request).await,
@@ -158,7 +163,7 @@ impl Services {
 }
 
 /// The names of the services that are served, for tests that hold them against the contract.
-pub(crate) fn served() -> [&'static str; 15] {
+pub(crate) fn served() -> [&'static str; 16] {
     [
         <PeerServiceServer<services::Api> as NamedService>::NAME,
         <OperationServiceServer<services::Api> as NamedService>::NAME,
@@ -170,6 +175,7 @@ pub(crate) fn served() -> [&'static str; 15] {
         <ShardServiceServer<services::Api> as NamedService>::NAME,
         <PresenceServiceServer<services::Api> as NamedService>::NAME,
         <RebalanceServiceServer<services::Api> as NamedService>::NAME,
+        <ReplicationServiceServer<services::Api> as NamedService>::NAME,
         <ConfigServiceServer<services::Api> as NamedService>::NAME,
         <NodeServiceServer<services::Api> as NamedService>::NAME,
         <BackupServiceServer<services::Api> as NamedService>::NAME,

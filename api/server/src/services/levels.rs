@@ -1,8 +1,10 @@
 //! History and its floor; feature levels.
 
 use proto::v1;
-use raft::{Consistency, View};
-use statemachine::{ApprovalId, Command, CompactHistory, FinalizeUpgrade, Rejection, Revision};
+use raft::View;
+use statemachine::{
+    ApprovalId, ClusterId, Command, CompactHistory, FinalizeUpgrade, Rejection, Revision, record::ClusterPhase,
+};
 use tonic::{Request, Response, Status};
 
 use super::{Api, ServiceRequest, history_loss::RetainedHistory};
@@ -51,7 +53,7 @@ impl Api {
             }
             (revision, keep_ms) => (Revision(revision), keep_ms),
         };
-        let view = self.core.handle.read(Consistency::Linearizable, call.deadline).await?;
+        let view = self.core.read_active(call.deadline).await?;
         let read = move |_: &ReadCancellation| {
             let (to, keep_ms) = asked;
             if keep_ms == 0 {
@@ -77,11 +79,39 @@ impl Api {
         let (levels, blockers) = self.levels(view);
         let answer = v1::Upgrade {
             feature_level: view.state().mesh.feature_level(),
-            possible: levels.iter().map(|node| node.feature_level).min().unwrap_or_default(),
+            possible: self.possible_level(view, &levels),
             nodes: levels,
             blockers,
         };
         self.at(view.position().revision, answer)
+    }
+
+    /// Returns the feature level of each other enrolled cluster that is not in maintenance.
+    ///
+    /// A cluster without contact counts with the mesh's current level.
+    fn remote_levels(&self, view: &View) -> Vec<(ClusterId, u32)> {
+        let (mesh, reported) = (&view.state().mesh, self.core.replication.feature_levels());
+        let others = mesh.clusters_after(None).filter(|cluster| {
+            cluster.id != self.core.cluster
+                && cluster.state != ClusterPhase::Maintenance
+                && mesh.enrolled(&cluster.id).is_some()
+        });
+        let levels = others.map(|cluster| {
+            let found = reported.iter().find(|(id, _)| *id == cluster.id).cloned();
+            found.unwrap_or_else(|| (cluster.id.clone(), mesh.feature_level()))
+        });
+        levels.collect()
+    }
+
+    /// Returns the highest level that all members and all other clusters support.
+    fn possible_level(&self, view: &View, members: &[v1::upgrade::NodeLevel]) -> u32 {
+        let remote = self.remote_levels(view).into_iter().map(|(_, level)| level);
+        members
+            .iter()
+            .map(|node| node.feature_level)
+            .chain(remote)
+            .min()
+            .unwrap_or_default()
     }
 
     /// What each member can follow, and what is in the way of raising the level.
@@ -109,6 +139,15 @@ impl Api {
             let (id, version, level) = (node.node, &node.version, node.feature_level);
             blockers.push(format!(
                 "node {id} runs {version}, which goes up to feature level {level}; others go up to {highest}"
+            ));
+        }
+        for (cluster, level) in self
+            .remote_levels(view)
+            .into_iter()
+            .filter(|(_, level)| *level < highest)
+        {
+            blockers.push(format!(
+                "cluster {cluster} is only known to support feature level {level}; upgrade it, or restore contact"
             ));
         }
         if blockers.is_empty() && highest <= current {
@@ -143,10 +182,10 @@ impl Api {
 
     /// The level to raise to, once every member is seen to follow it.
     async fn target_level(&self, call: &Call, asked: u32) -> Result<u32, Error> {
-        let view = self.core.handle.read(Consistency::Linearizable, call.deadline).await?;
+        let view = self.core.read_active(call.deadline).await?;
         let current = view.state().mesh.feature_level();
         let (levels, blockers) = self.levels(&view);
-        let possible = levels.iter().map(|node| node.feature_level).min().unwrap_or_default();
+        let possible = self.possible_level(&view, &levels);
         let highest = levels.iter().map(|node| node.feature_level).max().unwrap_or_default();
         // Asked for no level in particular, whoever upgrades means the newest program's, not what an old one allows.
         let to = if asked == 0 { highest.max(current) } else { asked };
@@ -159,6 +198,10 @@ impl Api {
                 current,
                 known: highest,
             }));
+        }
+        // Only the leader knows the other clusters' levels.
+        if self.core.has_topology() {
+            self.leading()?;
         }
         let measure = (format!("feature level {possible}"), format!("feature level {to}"));
         Err(Error::rule("upgrade_incomplete", blockers.join("; "), measure)

@@ -7,9 +7,11 @@ mod auth;
 mod backup;
 mod changes;
 mod cluster;
+mod cluster_trail;
 mod clusters;
 mod config;
 mod effects;
+mod failover;
 pub(crate) mod grpc;
 mod health;
 mod history_loss;
@@ -21,21 +23,24 @@ mod operations;
 mod peers;
 mod presence;
 pub(crate) mod rebalance;
+mod replication;
 mod settings;
 mod shards;
+mod take_over;
 
 use std::{future::Future, sync::Arc};
 
 use http::{Extensions, HeaderMap};
-use raft::{Consistency, View};
+use raft::View;
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status, metadata::MetadataMap};
 
 use crate::{
     Error,
     call::Call,
-    core::Core,
+    core::{Core, routing},
     limits::permits::Quota,
+    mutate::{Mutation, MutationContext},
     read::paging::Page,
     wire::{convert, headers},
 };
@@ -66,6 +71,10 @@ fn length_ms(field: &str, given: Option<prost_types::Duration>) -> Result<Option
     let time = convert::checked_duration(given).ok_or_else(|| Error::invalid(field, "not a length of time"))?;
     let ms = time.as_nanos().div_ceil(1_000_000);
     Ok(Some(u64::try_from(ms).unwrap_or(u64::MAX)))
+}
+
+fn cluster_id(text: &str) -> Result<statemachine::ClusterId, Error> {
+    statemachine::ClusterId::new(text).map_err(|error| Error::invalid("id", error.to_string()))
 }
 
 /// A request that has been taken apart.
@@ -111,6 +120,25 @@ impl Api {
         })
     }
 
+    /// Serves a mutation that is more than one command. `serve` gets the message without its options.
+    async fn answer_mutation<T: Mutation, A, F: Future<Output = Result<Response<A>, Error>>>(
+        &self,
+        request: Request<T>,
+        serve: impl FnOnce(MutationContext, T) -> F,
+    ) -> Result<Response<A>, Status> {
+        let call = Call::of(&request)?;
+        let refusal = |error: Error| error.into_status(&call.request_id);
+        let (metadata, _, mut message) = request.into_parts();
+        let context = self
+            .core
+            .prepare(&call, metadata.as_ref(), &mut message)
+            .map_err(refusal)?;
+        let keyed = context.is_repeatable();
+        serve(context, message)
+            .await
+            .map_err(|error| refusal(error.of_change(keyed)))
+    }
+
     /// The state as fresh as the request asks for.
     async fn view<T>(&self, received: &ServiceRequest<T>) -> Result<View, Error> {
         self.viewed(&received.headers, &received.call).await
@@ -119,7 +147,10 @@ impl Api {
     /// The same of a request that was taken apart.
     async fn viewed(&self, headers: &HeaderMap, call: &Call) -> Result<View, Error> {
         let consistency = headers::consistency(headers)?;
-        Ok(self.core.handle.read(consistency, call.deadline).await?)
+        match routing::is_cluster_local(call.method) {
+            true => Ok(self.core.handle.read(consistency, call.deadline).await?),
+            false => self.core.read(consistency, call.deadline).await,
+        }
     }
 
     /// Returns the mesh's feature level. If this node sees less than `needed`, it first catches up with the leader.
@@ -128,7 +159,7 @@ impl Api {
         if local >= needed {
             return Ok(local);
         }
-        let view = self.core.handle.read(Consistency::Linearizable, call.deadline).await?;
+        let view = self.core.read_active(call.deadline).await?;
         Ok(view.state().mesh.feature_level())
     }
 

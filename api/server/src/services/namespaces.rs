@@ -1,7 +1,6 @@
 //! `NamespaceService`
 
 use proto::v1::{self, namespace_service_server::NamespaceService};
-use raft::Consistency;
 use statemachine::{
     CreateNamespace, CreateNamespaceWithRebalance, DeleteNamespace, NamespaceId, Rejection, ReshapeNamespace,
     SetNamespacePolicy, SetRebalancePolicy,
@@ -234,7 +233,7 @@ impl Api {
         let id = namespace_id("id", &message.id)?;
         let strategy = strategy(message.strategy)?;
         check_ceiling(message.moved_permille_max)?;
-        let view = self.core.handle.read(Consistency::Linearizable, call.deadline).await?;
+        let view = self.core.read_active(call.deadline).await?;
         let Some(before) = view.state().mesh.namespace(&id).cloned() else {
             return Err(Error::not_found("namespace", id.as_str()));
         };

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use proto::v1::{self, operation_service_server::OperationService};
-use raft::View;
+use raft::{Consistency, View};
 use statemachine::{CancelOperation, OperationId, record::OperationState};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
@@ -12,7 +12,7 @@ use super::{Api, ServiceRequest};
 use crate::{
     Error,
     read::{cursor::Filter, filter, operation_hub::LOOK_AGAIN, paging::Page},
-    wire::convert,
+    wire::{convert, headers},
 };
 
 /// How long before its caller's deadline a long poll answers.
@@ -76,6 +76,10 @@ impl Api {
             if news || now >= until || self.core.stop.is_cancelled() {
                 drop(permit);
                 return self.operation(&view, &id);
+            }
+            // After a failover, only the new active cluster is sure to see the operation change.
+            if headers::consistency(&received.headers)? == Consistency::Linearizable {
+                self.core.check_not_standby()?;
             }
             tokio::select! {
                 () = changed => {}

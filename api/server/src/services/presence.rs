@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 
 use proto::v1::{self, presence_service_server::PresenceService};
 use statemachine::{
-    MeshState, PeerId, Revision,
+    ClusterId, MeshState, PeerId, Revision,
     presence::{Condition, Heard, Known, MassSilence, Report, TELEMETRY_MAX, TELEMETRY_NAME_BYTES_MAX},
-    record::{Health, Peer},
+    record::{Health, Peer, Topology},
 };
 use tonic::{Request, Response, Status};
 
@@ -60,7 +60,7 @@ impl Api {
         let received_ms = handle.mesh_time_ms()?;
         let id = self.named_peer(&received)?;
         let mut report = report(received.message)?;
-        let view = handle.confirm_leadership(received.call.deadline).await?;
+        let view = handle.confirm_active(received.call.deadline).await??;
         let mesh = &view.state().mesh;
         let peer = mesh.peer(&id).ok_or_else(|| {
             Error::not_found("peer", id.as_str())
@@ -123,7 +123,7 @@ impl Api {
         let wanted = wanted(*health)?;
         let filter = Filter::new("ListPresence", &[&health.to_string()]);
         let now_ms = self.core.handle.mesh_time_ms()?;
-        let view = self.core.handle.confirm_leadership(received.call.deadline).await?;
+        let view = self.core.handle.confirm_active(received.call.deadline).await??;
         let page = Page::begin(&self.core.pager, view, *limit, cursor, filter)?;
         let after = page.after.as_deref().map(PeerId::new).transpose();
         let after = after.map_err(|error| Error::invalid("cursor", error.to_string()))?;
@@ -156,6 +156,19 @@ impl Api {
     }
 }
 
+fn cluster_ids(field: &str, given: &[String]) -> Result<Vec<ClusterId>, Error> {
+    if given.len() > Topology::CLUSTERS_MAX {
+        return Err(Error::invalid(
+            field,
+            format!("a mesh has at most {} clusters", Topology::CLUSTERS_MAX),
+        ));
+    }
+    let ids = given
+        .iter()
+        .map(|id| ClusterId::new(id).map_err(|error| Error::invalid(field, error.to_string())));
+    ids.collect()
+}
+
 /// What a peer says of itself, within its bounds.
 fn report(message: v1::HeartbeatRequest) -> Result<Report, Error> {
     let v1::HeartbeatRequest {
@@ -166,6 +179,8 @@ fn report(message: v1::HeartbeatRequest) -> Result<Report, Error> {
         telemetry,
         seen_revision,
         hottest,
+        reachable_clusters,
+        unreachable_clusters,
     } = message;
     let hottest = hottest::parse(&hottest)?;
     let condition = match v1::presence::Condition::try_from(condition) {
@@ -199,6 +214,8 @@ fn report(message: v1::HeartbeatRequest) -> Result<Report, Error> {
         }
     }
     Ok(Report {
+        reachable_clusters: cluster_ids("reachableClusters", &reachable_clusters)?,
+        unreachable_clusters: cluster_ids("unreachableClusters", &unreachable_clusters)?,
         condition,
         capacity,
         load,

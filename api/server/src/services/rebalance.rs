@@ -1,7 +1,6 @@
 //! `RebalanceService`
 
 use proto::v1::{self, rebalance_service_server::RebalanceService};
-use raft::Consistency;
 use statemachine::{
     ApprovePlan, CancelPlan, Command, CreatePlan, PausePlan, PeerId, PlanId, RejectPlan, Rejection, ResumePlan,
     RollbackPlan,
@@ -151,7 +150,7 @@ impl Api {
             .transpose()?;
         self.require_rebalancer(call).await?;
         self.require_leadership()?;
-        let view = self.core.handle.read(Consistency::Linearizable, call.deadline).await?;
+        let view = self.core.read_active(call.deadline).await?;
         let body = match &namespace {
             // Apply refuses this, so that the refusal is audited and a dry run shows the failed check.
             Some(id) if view.state().mesh.namespace(id).is_none() => PlanBody::default(),

@@ -1,9 +1,25 @@
 //! Values of settings as people and programs write them.
 
 use api_input::duration::ParseError;
-use statemachine::record::{Definition, EXTRA_WEIGHT, SettingUnit, definition, weighted_scorer};
+use statemachine::record::{Config, Definition, EXTRA_WEIGHT, SettingUnit, definition, weighted_scorer};
 
 use crate::Error;
+
+/// The text of an address that is not set.
+pub(super) const NO_ADDRESS: &str = "none";
+
+/// Reads the witness's address. Null, an empty text and [`NO_ADDRESS`] remove it.
+pub(super) fn address(value: prost_types::Value) -> Result<Option<String>, Error> {
+    use prost_types::value::Kind as Value;
+    match value.kind {
+        Some(Value::NullValue(_)) => Ok(None),
+        Some(Value::StringValue(text)) => Ok(Some(text).filter(|text| !text.is_empty() && text != NO_ADDRESS)),
+        _ => Err(Error::invalid(
+            "settings",
+            format!("`{}`: write host:port", Config::WITNESS),
+        )),
+    }
+}
 
 /// Returns true if a value asks for the default.
 pub(super) fn is_null(value: &prost_types::Value) -> bool {

@@ -257,7 +257,7 @@ impl Api {
     /// get that far to be known as one.
     async fn move_of(&self, call: &Call, namespace: &str, index: u32) -> Result<EndMoveStep, Error> {
         let id = shard_id(namespace, index)?;
-        let view = self.core.handle.read(Consistency::Linearizable, call.deadline).await?;
+        let view = self.core.read_active(call.deadline).await?;
         let shard = view.state().mesh.shard(&id);
         let moving = shard.and_then(|shard| shard.moving.as_ref());
         Ok(EndMoveStep {

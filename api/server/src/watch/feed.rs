@@ -11,7 +11,7 @@ use std::{
 
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
-use statemachine::{Hash, MeshId, MeshState, Position, Recorded, Revision};
+use statemachine::{Epoch, Hash, MeshId, MeshState, Position, Recorded, Revision};
 use tokio::time::Instant;
 
 use super::{frames::Event, subject::Subject};
@@ -171,14 +171,14 @@ impl Feed {
     }
 
     /// That everything up to a position was sent.
-    pub(crate) fn progress(&self, at: Position) -> Arc<Event> {
+    pub(crate) fn progress(&self, at: Position, epoch: Option<Epoch>) -> Arc<Event> {
         let mut inner = self.inner.lock();
         if let Some(made) = &inner.progress
             && made.position == at
         {
             return Arc::clone(made);
         }
-        let made = Arc::new(self.subject.progress(at, &self.mesh));
+        let made = Arc::new(self.subject.progress(at, epoch, &self.mesh));
         if at == inner.head {
             inner.progress = Some(Arc::clone(&made));
         }

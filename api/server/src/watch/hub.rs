@@ -25,6 +25,7 @@ use tokio::{
 };
 
 use super::{
+    contact::ContactMonitor,
     feed::{Budget, Feed},
     replay,
     subject::Subject,
@@ -61,6 +62,7 @@ pub(crate) struct Hub {
     /// Told when there is a feed more: where there was none, the hub waits for revisions alone.
     begun: Notify,
     lag: Gauge,
+    pub(super) contact: Arc<ContactMonitor>,
 }
 
 struct Inner {
@@ -90,6 +92,7 @@ impl Hub {
             count: AtomicU32::new(0),
             begun: Notify::new(),
             lag,
+            contact: Arc::default(),
         }
     }
 
@@ -131,6 +134,7 @@ impl Hub {
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // Whether history has to be looked at for what was missed.
         let mut missed = false;
+        let mut reseeded = core.handle.watch_reseeded();
         // When those who wait were woken last, and when they have to be woken for what came since.
         let (mut woken, mut owed) = (None::<Instant>, None::<Instant>);
         loop {
@@ -154,9 +158,11 @@ impl Hub {
                 _ = tick.tick(), if missed || self.has_feeds() => {
                     missed |= units.is_empty() && core.handle.view().position() != self.inner.lock().head;
                     let broken = core.stop.is_cancelled() || core.check_serves().is_err();
+                    self.contact.tick(&core);
                     self.tick(broken);
                 }
-                () = self.begun.notified() => {}
+                () = self.begun.notified() => missed |= self.is_replaced(&core),
+                Ok(()) = reseeded.changed() => missed = true,
             }
             if missed {
                 missed = !self.catch_up(&core).await;
@@ -167,6 +173,20 @@ impl Hub {
             }
         }
         self.tick(true);
+    }
+
+    /// Returns true if the hub is at a position that this node's history no longer contains, as after a reseed.
+    fn is_replaced(&self, core: &Core) -> bool {
+        let head = self.inner.lock().head;
+        head.revision != Revision(0) && cursor::on_line(head, &core.handle.view().state().mesh).is_err()
+    }
+
+    /// Waits until the hub has dropped the revisions of a replaced history. The caller sets the deadline.
+    pub(crate) async fn wait_until_current(&self, core: &Core) {
+        while self.is_replaced(core) {
+            self.begun.notify_one();
+            tokio::time::sleep(WAKE_EVERY).await;
+        }
     }
 
     fn has_feeds(&self) -> bool {

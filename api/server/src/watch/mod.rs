@@ -4,6 +4,7 @@
 //! encoded once; a watch itself ([`watcher::Watcher`]) holds only where it is. Who falls behind what the feed keeps reads
 //! history until it has caught up, so nothing is left out: a watch goes on without a gap or it ends and says why.
 
+mod contact;
 mod endpoints;
 mod feed;
 mod frames;
@@ -20,7 +21,7 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use http::{HeaderMap, HeaderValue, Response, header};
 use proto::{codes::Code, v1::watch_message::Begun};
-use raft::View;
+use raft::{Consistency, View};
 use statemachine::{MeshState, Position, Revision, TimelineId};
 use tokio::time::{Instant, timeout_at};
 use tonic::body::Body;
@@ -33,6 +34,7 @@ use self::{
 };
 use crate::{
     Error,
+    auth::Proof,
     call::Call,
     core::Core,
     read::cursor::Cursor,
@@ -80,7 +82,8 @@ pub(crate) async fn open(core: &Arc<Core>, hub: &Arc<Hub>, request: WatchRequest
     let (subject, asked) = Subject::read(method, message, level)?;
     let interval = interval(&asked)?;
     let permit = core.permits.watch(&call.principal.subject)?;
-    let (at, snapshot) = start(core, &subject, &asked, (headers, wire), call.deadline).await?;
+    let (at, snapshot) = start(core, &subject, &asked, (headers, wire), &call).await?;
+    hub.wait_until_current(core).await;
     let begun = begun(core, &call, headers, interval);
     let token = match snapshot {
         Some(_) => String::new(),
@@ -124,14 +127,22 @@ async fn start(
     subject: &Subject,
     asked: &WatchOptions,
     (headers, wire): (&HeaderMap, Wire),
-    deadline: Instant,
+    call: &Call,
 ) -> Result<(Position, Option<Snapshot>), Error> {
     let token = match headers::text(headers, headers::LAST_EVENT_ID)? {
         Some(last) if !last.is_empty() && wire == Wire::Sse => last,
         _ => &asked.token,
     };
     if token.is_empty() {
-        let view = core.handle.read(headers::consistency(headers)?, deadline).await?;
+        // Streams are not forwarded, and a browser cannot take its session to the active cluster.
+        let consistency = match call.principal.proof == Proof::Session && core.is_standby() {
+            true => Consistency::Local,
+            false => headers::consistency(headers)?,
+        };
+        if consistency == Consistency::Linearizable && core.is_standby() {
+            core.wait_until_active(call.deadline).await?;
+        }
+        let view = core.read(consistency, call.deadline).await?;
         return Ok(without_token(subject, asked, &view));
     }
     let Cursor { position, last } = Cursor::decode_as("token", token, core.mesh(), subject.filter)?;
@@ -139,7 +150,14 @@ async fn start(
         return Err(Error::new(Code::TokenMismatch, "the token is the cursor of a list")
             .with(|problem| problem.field = "token".to_owned()));
     }
-    reach(core, position, deadline).await?;
+    contact::check(core).await?;
+    if let Err(error) = reach(core, position, call.deadline).await {
+        // The active cluster can continue a token that this one has not reached.
+        if error.code() == Code::Future {
+            core.check_not_standby()?;
+        }
+        return Err(error);
+    }
     Ok((position, None))
 }
 

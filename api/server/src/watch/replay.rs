@@ -78,6 +78,7 @@ pub(crate) fn check(at: Position, view: &View) -> Result<(), Error> {
     let anew = "begin anew with a snapshot; what happened in between cannot be told";
     // Before the first revision there is no timeline.
     if at.revision > Revision(0) {
+        cursor::check_replicated(at, view.state())?;
         cursor::on_line(at, &view.state().mesh).map_err(|error| match error.code() {
             Code::Diverged => error.hint(anew),
             _ => error,

@@ -53,9 +53,10 @@ impl SnapshotCursor {
             Some(Kind::Shard) => Self::Shards(None),
             Some(Kind::Plan) => Self::Plans(None),
             Some(Kind::Rebalancer) => Self::Rebalancer,
-            Some(Kind::Mesh | Kind::PlanBody | Kind::Checkpoint | Kind::Certificate | Kind::Session) | None => {
-                Self::End
-            }
+            Some(
+                Kind::Mesh | Kind::Topology | Kind::PlanBody | Kind::Checkpoint | Kind::Certificate | Kind::Session,
+            )
+            | None => Self::End,
         }
     }
 }

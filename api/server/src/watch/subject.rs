@@ -2,7 +2,7 @@
 
 use prost_types::Duration as ProtoDuration;
 use proto::{methods::Method, v1};
-use statemachine::{Change, Hash, MeshId, MeshState, Position, Record, Recorded, record::Kind};
+use statemachine::{Change, Epoch, Hash, MeshId, MeshState, Position, Record, Recorded, record::Kind};
 
 use super::{
     endpoints,
@@ -186,6 +186,7 @@ impl Subject {
             | Record::Rebalancer(_)
             | Record::PlanBody(_)
             | Record::Mesh(_)
+            | Record::Topology(_)
             | Record::Checkpoint(_)
             | Record::Certificate(_)
             | Record::Session(_) => true,
@@ -246,9 +247,11 @@ impl Subject {
     }
 
     /// That everything up to a position was sent.
-    pub(crate) fn progress(&self, position: Position, mesh: &MeshId) -> Event {
+    pub(crate) fn progress(&self, position: Position, epoch: Option<Epoch>, mesh: &MeshId) -> Event {
         let (token, revision) = (self.token(mesh, position), position.revision.0);
-        let progress = v1::watch_message::Progress {};
+        let progress = v1::watch_message::Progress {
+            epoch: epoch.map(|epoch| epoch.0),
+        };
         let bytes = if self.is_audit() {
             frames::grpc(&v1::WatchAuditMessage {
                 message: Some(v1::watch_audit_message::Message::Progress(progress)),

@@ -233,7 +233,7 @@ async fn a_leap_sends_everybody_to_history() {
 #[test]
 fn progress_names_where_to_go_on() {
     let feed = feed(1 << 20);
-    let message = decoded(&feed.progress(at(1)), &feed.subject);
+    let message = decoded(&feed.progress(at(1), None), &feed.subject);
     assert_eq!(message.revision, 1);
     let cursor = crate::read::cursor::Cursor::decode(&message.token, &mesh(), feed.subject.filter).unwrap();
     assert_eq!(cursor.position, at(1));

@@ -144,6 +144,10 @@ impl Watcher {
             return Err(Error::new(Code::Unavailable, "this node is stopping").hint("go on at another node"));
         }
         self.core.check_serves()?;
+        // A stale snapshot that the client asked for is sent to its end.
+        if self.whole {
+            self.hub.contact.verdict(self.began)?;
+        }
         if !self.core.session_stands(&self.caller.call.principal) {
             return Err(
                 Error::new(Code::CredentialExpired, "the session of this watch was ended")
@@ -214,6 +218,18 @@ impl Watcher {
         due
     }
 
+    /// Returns a progress message. It carries the epoch if the mesh has a topology.
+    fn progress(&self) -> Arc<Event> {
+        let view = self.core.handle.view();
+        let mesh = &view.state().mesh;
+        let timeline = mesh
+            .timelines()
+            .iter()
+            .rfind(|timeline| timeline.id == self.at.timeline);
+        self.feed
+            .progress(self.at, mesh.topology().and(timeline).map(|timeline| timeline.epoch))
+    }
+
     fn hand(&mut self, event: &Event, now: Instant) -> FramePoll {
         let bytes = event.on(self.caller.wire, &self.feed.subject.method.output);
         self.handed = Some(now);
@@ -264,7 +280,7 @@ impl Watcher {
                     self.stage = Stage::Live;
                     self.keeps_up(self.feed.lag(self.at.revision))?;
                     if now >= self.progress_at {
-                        let progress = self.feed.progress(self.at);
+                        let progress = self.progress();
                         return Ok(self.hand(&progress, now));
                     }
                 }
@@ -288,7 +304,7 @@ impl Watcher {
                         if now < self.progress_at {
                             return Ok(Poll::Pending);
                         }
-                        let progress = self.feed.progress(self.at);
+                        let progress = self.progress();
                         return Ok(self.hand(&progress, now));
                     }
                 },

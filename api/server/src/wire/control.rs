@@ -45,6 +45,7 @@ pub(crate) fn check(given: &HeaderMap) -> Result<(), Error> {
     }
     headers::dry_run(given, false)?;
     headers::consistency(given)?;
+    headers::routing(given)?;
     headers::forward(given)?;
     Ok(())
 }

@@ -3,7 +3,7 @@
 use std::{borrow::Cow, time::Duration};
 
 use http::{HeaderMap, HeaderValue, header};
-use proto::codes::Code;
+use proto::{codes::Code, names::ROUTING};
 use raft::Consistency;
 
 use crate::Error;
@@ -174,6 +174,15 @@ pub(crate) fn forward(headers: &HeaderMap) -> Result<bool, Error> {
     }
 }
 
+/// Returns the version of the client's routing table, if the client asks for updates.
+///
+/// # Errors
+/// `invalid_argument`: not a number.
+pub(crate) fn routing(headers: &HeaderMap) -> Result<Option<u64>, Error> {
+    let version = text(headers, ROUTING)?.map(str::parse).transpose();
+    version.map_err(|_| Error::invalid(ROUTING, "expected the version of a routing table, or 0"))
+}
+
 /// The one ETag of an `If-Match` or `If-None-Match`, without quotes, or `*`.
 ///
 /// # Errors
@@ -285,6 +294,11 @@ pub(crate) fn too_large(limit: usize) -> Error {
         problem.hint = "send fewer or shorter headers; a body may carry what some of them say".to_owned();
         problem.limit = format!("{limit} B");
     })
+}
+
+/// Returns a duration as a header value, in whole milliseconds.
+pub(crate) fn milliseconds(duration: Duration) -> HeaderValue {
+    number(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
 }
 
 /// Response extension that rules out `304 Not Modified`: the content may differ although the ETag is unchanged.

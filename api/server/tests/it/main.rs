@@ -20,6 +20,8 @@ mod planner;
 mod preconditions;
 mod presence;
 mod rebalance;
+mod regions;
+mod replicator;
 mod rest;
 mod sessions;
 mod shards;

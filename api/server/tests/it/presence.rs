@@ -17,7 +17,7 @@ async fn alive() -> World {
     world
 }
 
-async fn beat(world: &World, peer: &str, body: Value) -> Answer {
+pub async fn beat(world: &World, peer: &str, body: Value) -> Answer {
     let expiry = SystemClock::default().wall_ms() / 1000 + 3600;
     let subject = format!("spiffe://m1/peer/{peer}");
     let claims = json!({ "iss": "tests", "aud": "m1", "sub": subject, "exp": expiry, "scope": "mesh.peer" });

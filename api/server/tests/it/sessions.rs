@@ -13,14 +13,14 @@ use crate::{
 };
 
 /// A browser that has signed in.
-struct Browser {
+pub struct Browser {
     cookie: String,
     csrf: String,
     id: String,
 }
 
 impl Browser {
-    async fn sign_in(world: &World, node: u64, scope: &str) -> Self {
+    pub async fn sign_in(world: &World, node: u64, scope: &str) -> Self {
         let answer = world.at(node, scope, "POST", "/meshkit/session", Some(json!({}))).await;
         let session = answer.expect(200);
         let set = answer.header("set-cookie").to_owned();
@@ -39,7 +39,13 @@ impl Browser {
         }
     }
 
-    fn request(&self, verb: &str, path: &str, body: Option<Value>, headers: &[(&str, &str)]) -> Request<Full<Bytes>> {
+    pub fn request(
+        &self,
+        verb: &str,
+        path: &str,
+        body: Option<Value>,
+        headers: &[(&str, &str)],
+    ) -> Request<Full<Bytes>> {
         let mut request = Request::builder()
             .method(verb)
             .uri(path)

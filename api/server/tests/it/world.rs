@@ -17,13 +17,13 @@ use meshkit_api_server::{
 };
 use parking_lot::Mutex;
 use raft::{
-    Handle, Threads,
+    Handle, Identity, Threads,
     env::{BoxStream, Clock, Purpose, Target},
     testing::{self, Disks, Network, SystemClock},
 };
 use serde_json::{Value, json};
 use statemachine::{
-    InitMesh, MeshState, NodeId, Origin, PeerId, Refusal, TimelineId,
+    ClusterId, InitMesh, MeshState, NodeId, Origin, PeerId, Refusal, TimelineId,
     load::Loads,
     presence::{Heard, Known, MassSilence, Report, Table, Terms},
     record::Overrides,
@@ -32,7 +32,10 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::planner::Planner;
+use crate::{
+    planner::Planner,
+    replicator::{RegionDialer, Replicator},
+};
 
 pub const ADMIN: &str = "mesh.admin";
 pub const OPERATE: &str = "mesh.operate";
@@ -44,6 +47,7 @@ pub struct Node {
     pub handle: Handle,
     pub refusals: Arc<Noted>,
     pub facts: Arc<Facts>,
+    pub replicator: Arc<Replicator>,
     pub stop: CancellationToken,
     pub serving: Option<tokio::task::JoinHandle<()>>,
 }
@@ -134,7 +138,10 @@ impl Presence for Listening {
 pub struct World {
     pub network: Network,
     pub nodes: Vec<Node>,
-    key: Ed25519KeyPair,
+    pub cluster: ClusterId,
+    /// The network between regions, where a node listens at `CLUSTER-NODE:1`.
+    wan: Network,
+    key: Arc<Ed25519KeyPair>,
 }
 
 impl World {
@@ -154,31 +161,9 @@ impl World {
 
     /// Starts a cluster whose mesh is at a feature level.
     pub async fn at_level(count: u64, config: Config, feature_level: u32) -> Self {
-        let network = Network::default();
-        let key = Ed25519KeyPair::generate().unwrap();
-        let mut world = Self {
-            network,
-            nodes: Vec::new(),
-            key,
-        };
-        for node in 1..=count {
-            let handle = testing::start_node(&world.network, node, Disks::default().open(), testing::config());
-            let handle = handle.await.unwrap();
-            let node = world.serve(node, handle, config.clone());
-            world.nodes.push(node);
-        }
+        let key = Arc::new(Ed25519KeyPair::generate().unwrap());
+        let world = Self::empty("c1", count, config, Network::default(), key).await;
         let deadline = Instant::now() + Duration::from_secs(20);
-        let members = (1..=count)
-            .map(|node| (NodeId(node), testing::endpoint(node)))
-            .collect();
-        world.nodes[0].handle.initialize(members, deadline).await.unwrap();
-        for node in &world.nodes {
-            let mut status = node.handle.watch_status();
-            tokio::time::timeout_at(deadline, status.wait_for(|status| status.leader.is_some()))
-                .await
-                .unwrap()
-                .unwrap();
-        }
         let init = InitMesh {
             mesh: testing::identity(1).mesh,
             cluster: testing::identity(1).cluster,
@@ -201,8 +186,55 @@ impl World {
         world
     }
 
+    /// Starts the empty cluster `c2`, which accepts the same tokens.
+    pub async fn second_region(&self, count: u64) -> Self {
+        Self::empty("c2", count, Config::default(), self.wan.clone(), Arc::clone(&self.key)).await
+    }
+
+    async fn empty(cluster: &str, count: u64, config: Config, wan: Network, key: Arc<Ed25519KeyPair>) -> Self {
+        let mut world = Self {
+            network: Network::default(),
+            nodes: Vec::new(),
+            cluster: cluster.parse().unwrap(),
+            wan,
+            key,
+        };
+        for node in 1..=count {
+            let (disks, clock) = (Disks::default().open(), Arc::new(SystemClock::default()));
+            let handle = testing::start_node_of(&world.network, world.identity(node), disks, testing::config(), clock);
+            let handle = handle.await.unwrap();
+            let node = world.serve(node, handle, config.clone());
+            world.nodes.push(node);
+        }
+        let deadline = Instant::now() + Duration::from_secs(20);
+        let members = (1..=count)
+            .map(|node| (NodeId(node), testing::endpoint(node)))
+            .collect();
+        world.nodes[0].handle.initialize(members, deadline).await.unwrap();
+        for node in &world.nodes {
+            let mut status = node.handle.watch_status();
+            tokio::time::timeout_at(deadline, status.wait_for(|status| status.leader.is_some()))
+                .await
+                .unwrap()
+                .unwrap();
+        }
+        world
+    }
+
+    fn identity(&self, node: u64) -> Identity {
+        Identity {
+            cluster: self.cluster.clone(),
+            ..testing::identity(node)
+        }
+    }
+
     fn serve(&self, node: u64, handle: Handle, config: Config) -> Node {
-        let identity = testing::identity(node);
+        let identity = self.identity(node);
+        let replicator = Arc::new(Replicator::new(
+            handle.clone(),
+            self.cluster.clone(),
+            self.auth_config(),
+        ));
         let refusals = Arc::new(Noted::default());
         let facts = Arc::new(Facts::default());
         let stop = CancellationToken::new();
@@ -214,7 +246,11 @@ impl World {
             handle: handle.clone(),
             auth: Arc::new(auth),
             clock: Arc::new(SystemClock::default()),
-            dial: self.network.dialer(Some(&uri)),
+            dial: Arc::new(RegionDialer {
+                lan: self.network.dialer(Some(&uri)),
+                wan: self.wan.dialer(Some(&uri)),
+            }),
+            replication: Arc::clone(&replicator) as _,
             refusals: Arc::clone(&refusals) as _,
             facts: Arc::clone(&facts) as _,
             presence: Arc::clone(&presence) as _,
@@ -228,11 +264,15 @@ impl World {
         };
         let server = Server::new(parts, stop.clone()).unwrap();
         let listen = self.network.listen(&testing::endpoint(node).api, &uri);
-        let serving = tokio::spawn(async move { server.serve(listen).await });
+        let remote = self.wan.listen(&format!("{}-{node}:1", self.cluster), &uri);
+        let serving = tokio::spawn(async move {
+            tokio::join!(server.serve(listen), server.serve(remote));
+        });
         Node {
             handle,
             refusals,
             facts,
+            replicator,
             stop,
             serving: Some(serving),
         }

@@ -60,7 +60,7 @@ impl Api {
         }
         let numbers: Vec<String> = request.shards.iter().map(u32::to_string).collect();
         let filter = Filter::new("ListShardLoads", &[&request.namespace, &numbers.join(",")]);
-        let view = self.core.handle.confirm_leadership(received.call.deadline).await?;
+        let view = self.core.handle.confirm_active(received.call.deadline).await??;
         let page = Page::begin(&self.core.pager, view, request.limit, &request.cursor, filter)?;
         let mesh = page.mesh(&self.core.pager, &received.call).await?;
         let shards = select(&mesh, request, &page)?;

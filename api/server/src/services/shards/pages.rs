@@ -122,6 +122,7 @@ mod tests {
 
     fn question(namespace: &str) -> PageQuery {
         PageQuery {
+            seeded_at: 0,
             filter: Filter::new("ListShards", &[namespace]),
             after: None,
             limit: 1_000,

@@ -1,0 +1,84 @@
+//! The routing table, and the methods that any cluster serves.
+
+use prost::Message as _;
+use proto::{methods::Method, v1};
+use statemachine::{ClusterId, MeshState, Role, audit::request_hash, cluster::FenceCause};
+
+use super::Core;
+use crate::error::endpoint;
+
+/// Returns true if the method concerns the answering cluster, so that a cluster of any role serves it.
+pub(crate) fn is_cluster_local(method: &Method) -> bool {
+    matches!(
+        method.action.split_once('.'),
+        Some(
+            (
+                "status" | "members" | "leader" | "alarms" | "backup" | "node" | "auth",
+                _
+            ) | (
+                "replication",
+                "status" | "tail" | "trail" | "reseed" | "hand_over" | "deliver"
+            ) | ("upgrade", "status")
+                | ("sessions", "get")
+        )
+    )
+}
+
+/// Returns true if the method makes another cluster active.
+pub(crate) fn is_failover(method: &Method) -> bool {
+    matches!(
+        method.action.as_str(),
+        "clusters.promote" | "clusters.demote" | "clusters.failback"
+    )
+}
+
+/// Returns the API addresses of a cluster as it reported them; none unless it is enrolled.
+pub(crate) fn addresses<'a>(mesh: &'a MeshState, id: &ClusterId) -> &'a [String] {
+    mesh.enrolled(id).map_or(&[], |enrolled| &enrolled.api_endpoints)
+}
+
+/// Returns [`addresses`] as `https://host:port`.
+pub(crate) fn endpoints(mesh: &MeshState, id: &ClusterId) -> Vec<String> {
+    addresses(mesh, id).iter().map(|address| endpoint(address)).collect()
+}
+
+impl Core {
+    /// Returns the routing table, or `None` if the mesh has no topology.
+    pub(crate) fn routing(&self) -> Option<v1::Routing> {
+        let view = self.handle.view();
+        let (state, mesh) = (view.state(), &view.state().mesh);
+        let topology = mesh.topology()?;
+        let newer = state.cluster.fence().filter(|fence| fence.term > mesh.term());
+        let (active, term) = match newer.map(|fence| (&fence.cause, fence.term)) {
+            Some((FenceCause::Superseded { by }, term)) => (Some(by), term),
+            Some((FenceCause::Recovered, _)) | None => (mesh.active_cluster(), mesh.term()),
+        };
+        let active = active.filter(|active| **active != self.cluster || state.role() == Role::Active);
+        let cluster = |id: &ClusterId| v1::routing::Cluster {
+            id: id.to_string(),
+            endpoints: endpoints(mesh, id),
+        };
+        let table = v1::Routing {
+            root: mesh.root_timeline()?.to_string(),
+            epoch: term.epoch.0,
+            turn: term.turn,
+            active: active.map(ToString::to_string).unwrap_or_default(),
+            clusters: topology.clusters.keys().map(cluster).collect(),
+            ..v1::Routing::default()
+        };
+        let hash = request_hash(&[&table.encode_to_vec()]);
+        Some(v1::Routing {
+            // 53 bits, which a JSON number holds exactly.
+            version: (u64::from_be_bytes(*hash.0.first_chunk()?) >> 11).max(1),
+            mesh: self.mesh().to_string(),
+            // A revision of a superseded history must not outrank the tables of the new term.
+            revision: if term == mesh.term() {
+                topology.meta.changed.revision.0
+            } else {
+                0
+            },
+            answered_by: self.cluster.to_string(),
+            ..table
+        })
+    }
+}
