@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Parser, Subcommand};
 
-use crate::{certs, dev, recover, restore};
+use crate::{certs, dev, recover, restore, witness};
 
 /// An input file: `-` is standard input.
 pub fn input_file() -> impl TypedValueParser<Value = PathBuf> {
@@ -46,7 +46,7 @@ pub struct Args {
 /// What the program does besides running a node.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Make the data directory of the first node of a new mesh. On one node only; the others
+    /// Make the data directory of the first node of a new mesh or region. On one node only; the others
     /// start with empty directories and are found by it.
     Init {
         /// The node's configuration file.
@@ -69,6 +69,8 @@ pub enum Command {
         #[arg(long, value_name = "FILE", value_parser = input_file())]
         token_file: PathBuf,
     },
+    /// Run a witness: the third vote on the lease of a mesh with two regions. It stores no mesh data.
+    Witness(witness::command::Options),
     /// Show configuration.
     #[command(subcommand)]
     Config(ConfigCommand),

@@ -176,7 +176,8 @@ fn disk(path: &Path, doing: &str, error: &io::Error) -> Failure {
     Failure::new(exit, format!("data directory {}: {doing}: {error}", path.display()))
 }
 
-fn lock(path: &Path) -> Result<File, Failure> {
+/// Creates a data directory if it is missing, and locks it until the returned file is dropped.
+pub(crate) fn lock(path: &Path) -> Result<File, Failure> {
     // Records and the audit trail are for those who hold a scope, not for everybody on the machine.
     let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
     made.map_err(|error| disk(path, "cannot be made", &error))?;

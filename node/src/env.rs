@@ -3,6 +3,7 @@
 //! Production fills this in over RocksDB, TLS and the system's clock; a simulation over a
 //! simulated disk and network. Nothing behind it touches the machine in any other way.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use api_server::Authenticator;
@@ -12,12 +13,14 @@ use raft::Threads;
 use raft::engine::Engine;
 use raft::env::{Clock, Dial, Listen};
 use rand::RngCore;
-use statemachine::NodeId;
+use replication::fencing::{Signature, Validity};
 use statemachine::cluster::Incarnation;
 use statemachine::load::Scorers;
+use statemachine::{ClusterId, NodeId};
 
 use crate::audit_log;
 use crate::disk::Disk;
+use crate::link;
 
 /// The machine, as a node sees it.
 pub struct Env {
@@ -63,4 +66,22 @@ pub struct Env {
     pub pinned: Option<Vec<NodeId>>,
     /// Whether this node founds its cluster: its data directory was made by `init`.
     pub founder: bool,
+    /// HTTP/3 and attestation on the links to other clusters.
+    pub link: link::Options,
+    /// Signs and verifies hand-overs.
+    pub keys: Arc<dyn Keys>,
+    /// The directory that cut tails are exported to; none in a simulation.
+    pub tail_files: Option<PathBuf>,
+}
+
+/// The node's certificate and key, as failover uses them.
+pub trait Keys: Send + Sync + 'static {
+    /// Returns the certificate's validity period. A simulated node has none.
+    fn validity(&self) -> Option<Validity>;
+
+    /// Signs a message, so that any node of the mesh can verify it.
+    fn sign(&self, message: &[u8]) -> Result<Signature, String>;
+
+    /// Verifies a signature by a node of this mesh, and returns that node's cluster.
+    fn verify(&self, message: &[u8], signature: &Signature) -> Result<ClusterId, String>;
 }

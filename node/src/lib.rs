@@ -1,8 +1,8 @@
 //! A node of a cluster: what `meshkit-node` does, as a library.
 //!
 //! Owns: configuration, certificates and tokens, the data directory, TLS, the order in which a
-//! node is started and stopped, and the development mesh. Puts together what the other crates
-//! offer: consensus (`raft`), the leader's loops (`controllers`) and the API (`api-server`).
+//! node is started and stopped, the transport between regions, the witness's process, and the development mesh. Puts
+//! together consensus (`raft`), the leader's loops (`controllers`), `replication` and the API (`api-server`).
 //!
 //! Does not own: what any of these do. [`run`] takes an [`Env`], which stands for the machine;
 //! without the feature `rocksdb` nothing here opens a disk, so that a simulation can run nodes on
@@ -19,18 +19,23 @@ mod env;
 pub mod exit;
 mod facts;
 mod latency;
+pub mod link;
 mod load_pattern;
 mod logs;
 mod presence;
 mod rebalancer;
+mod replication;
 pub mod run;
 pub mod tls;
 #[cfg(feature = "rocksdb")]
 mod traces;
 mod vitals;
+pub mod witness;
 
 #[cfg(feature = "rocksdb")]
 pub mod args;
+#[cfg(feature = "rocksdb")]
+mod clock;
 #[cfg(feature = "rocksdb")]
 pub mod dev;
 #[cfg(feature = "rocksdb")]
@@ -62,7 +67,7 @@ mod stores;
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 pub use config::Config;
-pub use env::Env;
+pub use env::{Env, Keys};
 pub use exit::{Exit, Failure};
 pub use load_pattern::LoadPattern;
 pub use run::{Node, run};

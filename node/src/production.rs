@@ -2,11 +2,11 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use api_server::Authenticator;
 use api_server::ports::{Alarm, CertificateExpiry, QuicListen};
-use raft::env::{Clock, Listen};
+use raft::env::Listen;
 use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng};
 use statemachine::load::Scorers;
@@ -14,21 +14,20 @@ use statemachine::{ClusterId, MeshId};
 
 use crate::audit_log;
 use crate::certs::identity::Identity;
+use crate::clock::{self, SystemClock};
 use crate::config::Config;
 use crate::directory::DataDirectory;
 use crate::disk::{self, DataDisk};
 use crate::env::Env;
 use crate::exit::{Exit, Failure};
 use crate::join::{self, Joining};
+use crate::link::{self, Attestation, QuicDial};
 use crate::logs::Levels;
 use crate::report::Reporter;
 use crate::run::Node;
 use crate::stores::Stores;
 use crate::tls::{Certificates, Door, QuicDoor, TlsDial, TlsListen};
 use crate::{metrics_listener, notify, reload, signals};
-
-/// An alarm is raised when the node's certificate ends sooner than this.
-const EXPIRES_SOON: Duration = Duration::from_secs(30 * 86_400);
 
 /// Runs the node of `config`, which was read from `file`, until it is told to stop.
 ///
@@ -47,6 +46,7 @@ pub async fn run(
     // What is wrong with files is said before anything is changed.
     let watched = reload::Watched::of(&config);
     let certificates = load_certificates(&config)?;
+    let attestation = load_attestation(&config)?;
     let auth = Arc::new(authenticator(&config)?);
     auth.trust_clients(certificates.clone());
     if let Some(joining) = &joining {
@@ -61,6 +61,9 @@ pub async fn run(
     let quic = listen_quic(&config, &api, &certificates)?;
     let raft = listen(&config, Door::Raft, &certificates).await?;
     let (alarming, ending, trusting) = (certificates.clone(), certificates.clone(), certificates.clone());
+    let statement = attestation.clone();
+    let connect_timeout = Duration::from_millis(config.raft.connect_timeout_ms);
+    let dial = Arc::new(TlsDial::new(certificates.clone(), connect_timeout));
     let mut rng = StdRng::from_os_rng();
     let life = rng.next_u64();
     let manager = notify::Manager::of_this_process()
@@ -77,17 +80,20 @@ pub async fn run(
         api: Box::new(api),
         quic,
         raft: Box::new(raft),
-        dial: Arc::new(TlsDial::new(
-            certificates.clone(),
-            Duration::from_millis(config.raft.connect_timeout_ms),
-        )),
+        link: link::Options {
+            quic: config.replication.http3.then(|| dial.clone() as Arc<dyn QuicDial>),
+            attestation: attestation.clone(),
+        },
+        dial,
+        keys: certificates.clone(),
+        tail_files: Some(config.node.data_dir.join("tails")),
         clock: Arc::new(SystemClock::new()),
         rng: Box::new(rng),
         threads: raft::Threads::Own,
         scorers,
         signer: certificates.clone(),
         auth: auth.clone(),
-        alarms: Arc::new(move || certificate_alarm(alarming.not_after())),
+        alarms: Arc::new(move || certificate_alarm(&alarming, &statement)),
         certificate_expiry: Arc::new(move || {
             ending.nearest_expiry().map(|expiry| CertificateExpiry {
                 of: expiry.of.as_str(),
@@ -117,6 +123,7 @@ pub async fn run(
         certificates,
         handle: node.handle().clone(),
         auth,
+        attestation,
         levels,
         watched,
     };
@@ -151,6 +158,7 @@ pub async fn run(
 pub fn check_files(config: &Config) -> Result<(), Failure> {
     config.own_addresses().map_err(|why| Failure::new(Exit::Config, why))?;
     load_certificates(config)?;
+    load_attestation(config)?;
     authenticator(config).map(drop)
 }
 
@@ -223,43 +231,23 @@ fn listen_quic(
     }
 }
 
-fn certificate_alarm(not_after: SystemTime) -> Vec<Alarm> {
-    let left = not_after.duration_since(SystemTime::now()).unwrap_or_default();
-    if left >= EXPIRES_SOON {
+fn load_attestation(config: &Config) -> Result<Attestation, Failure> {
+    let attestation = Attestation::default();
+    attestation
+        .load(&config.attestation)
+        .map_err(|why| Failure::new(Exit::Config, why))?;
+    Ok(attestation)
+}
+
+/// Returns an alarm if the node's certificate or its attestation statement expires soon.
+fn certificate_alarm(certificates: &Certificates, attestation: &Attestation) -> Vec<Alarm> {
+    let statement = attestation.expiry_warning(clock::wall().as_secs());
+    let warnings: Vec<_> = certificates.expiry_warning().into_iter().chain(statement).collect();
+    if warnings.is_empty() {
         return Vec::new();
     }
-    let detail = if left.is_zero() {
-        "the node's certificate has expired".to_owned()
-    } else {
-        format!("the node's certificate expires in {} days", left.as_secs() / 86_400)
-    };
     vec![Alarm {
         name: "CERTIFICATE".to_owned(),
-        detail,
+        detail: warnings.join("; "),
     }]
-}
-
-/// The system's clocks.
-#[derive(Debug)]
-struct SystemClock {
-    start: Instant,
-}
-
-impl SystemClock {
-    fn new() -> Self {
-        Self { start: Instant::now() }
-    }
-}
-
-impl Clock for SystemClock {
-    fn monotonic(&self) -> Duration {
-        self.start.elapsed()
-    }
-
-    fn wall_ms(&self) -> u64 {
-        let since = SystemTime::now()
-            .duration_since(SystemTime::UNIX_EPOCH)
-            .unwrap_or_default();
-        u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
-    }
 }

@@ -17,7 +17,7 @@ use crate::exit::{Exit, Failure};
 use crate::join::Joining;
 use crate::printing::{eprintln, println};
 use crate::traces::Traces;
-use crate::{certs, dev, logs, production, recover, restore, tls};
+use crate::{certs, dev, logs, production, recover, restore, tls, witness};
 
 /// Does what the command line says. Everything that goes wrong is printed here, and nowhere else.
 pub fn run(args: Args) -> Exit {
@@ -82,6 +82,7 @@ fn dispatch(args: Args, scorers: Scorers) -> Result<Exit, Failure> {
                 println!("{}", file.display());
             }
         }
+        (Some(Command::Witness(options)), _) => on_this_thread(witness::command::run(&options))?,
         // Children ask to die with the thread that made them: this one.
         (Some(Command::Dev(options)), _) => {
             write_for_ourselves();
@@ -139,11 +140,13 @@ fn init(file: &Path) -> Result<(), Failure> {
     write_for_ourselves();
     let directory = DataDirectory::init(&config)?;
     let others = config.mesh.members.0.len() - 1;
-    println!(
-        "{} is the data directory of a new mesh, {}.",
-        directory.path().display(),
-        config.mesh.id
-    );
+    let (path, mesh, cluster) = (directory.path().display(), &config.mesh.id, &config.mesh.cluster);
+    if config.replication.follow.0.is_empty() {
+        println!("{path} is the data directory of a new mesh, {mesh}.");
+    } else {
+        println!("{path} is the data directory of a new passive cluster, {cluster}, of mesh {mesh}.");
+        println!("It is seeded once the mesh has its descriptor: mesh clusters apply {cluster} --owner NAME");
+    }
     println!("Start this node with: meshkit-node --config {}", file.display());
     if others > 0 {
         println!(

@@ -1,6 +1,6 @@
 //! Reading certificates, keys and levels again while the node runs: on SIGHUP, and when a file changes.
 //!
-//! SIGHUP reads the configuration and everything that it names. In between, the files of `[tls]` and `[auth]` are looked
+//! SIGHUP reads the configuration and everything that it names. In between, the files that it names are looked
 //! at every `tls.reload_interval_ms`; a change counts once two looks in a row find the same, so that a file which is
 //! being written, or the second of two that belong together, gets its time. What cannot be used changes nothing, is
 //! said once, and is tried again when a file changes again.
@@ -14,7 +14,8 @@ use api_server::Authenticator;
 use raft::Handle;
 use statemachine::cluster::MemberKey;
 
-use crate::config::Config;
+use crate::config::{Config, sections};
+use crate::link::Attestation;
 use crate::logs::Levels;
 use crate::signals;
 use crate::tls::Certificates;
@@ -32,7 +33,7 @@ fn stamp(file: &Path) -> Stamp {
 
 /// Files that are read together.
 #[derive(Clone, Debug, Default)]
-struct Group {
+pub struct Group {
     files: Vec<PathBuf>,
     /// As they were when they were last read, whatever came of it.
     read: Vec<Stamp>,
@@ -41,7 +42,7 @@ struct Group {
 }
 
 impl Group {
-    fn of(files: Vec<PathBuf>) -> Self {
+    pub fn of(files: Vec<PathBuf>) -> Self {
         let read = files.iter().map(|file| stamp(file)).collect();
         Self {
             files,
@@ -51,7 +52,7 @@ impl Group {
     }
 
     /// Whether the files have changed since they were read, and have come to rest.
-    fn settled(&mut self) -> bool {
+    pub fn settled(&mut self) -> bool {
         let now: Vec<_> = self.files.iter().map(|file| stamp(file)).collect();
         if now == self.read {
             self.found = None;
@@ -68,21 +69,33 @@ impl Group {
     }
 }
 
+/// Returns the files that `[tls]` names.
+pub fn tls_files(tls: &sections::Tls) -> Vec<PathBuf> {
+    vec![tls.ca_file.clone(), tls.cert_file.clone(), tls.key_file.clone()]
+}
+
+/// Returns the files that `[attestation]` names.
+pub fn attestation_files(section: &sections::Attestation) -> Vec<PathBuf> {
+    let files = section.statement_file.iter().chain(&section.authority_files.0);
+    files.cloned().collect()
+}
+
 /// The files that are looked at.
 #[derive(Clone, Debug, Default)]
 pub struct Watched {
     tls: Group,
     auth: Group,
+    attestation: Group,
 }
 
 impl Watched {
     /// The files that `config` names, as they are now. Has to be called before they are read.
     pub fn of(config: &Config) -> Self {
-        let (tls, auth) = (&config.tls, &config.auth);
-        let tls = [&tls.ca_file, &tls.cert_file, &tls.key_file].map(PathBuf::clone);
+        let auth = &config.auth;
         let auth = auth.jwks_file.iter().chain(&auth.key_files.0).cloned();
         Self {
-            tls: Group::of(tls.to_vec()),
+            tls: Group::of(tls_files(&config.tls)),
+            attestation: Group::of(attestation_files(&config.attestation)),
             auth: Group::of(auth.collect()),
         }
     }
@@ -107,6 +120,8 @@ pub struct Reloader {
     pub handle: Handle,
     /// Who callers are.
     pub auth: Arc<Authenticator>,
+    /// Attestation on the links to other clusters.
+    pub attestation: Attestation,
     /// Levels of the log.
     pub levels: Levels,
     /// The files, as they were when they were read.
@@ -141,7 +156,7 @@ impl Reloader {
         }
     }
 
-    /// SIGHUP: `tls`, `auth` and `log` as the configuration file says now.
+    /// SIGHUP: `tls`, `auth`, `attestation` and `log` as the configuration file says now.
     fn on_request(&mut self) {
         let file = self.file.display();
         let config = match Config::load(&self.file) {
@@ -158,6 +173,9 @@ impl Reloader {
         }
         let (tls, auth) = self.read(&config, Asked { tls: true, auth: true });
         // What could not be used is not what counts from now on; its files, as they were, still are.
+        if self.read_attestation(&config) {
+            (self.config.attestation, self.watched.attestation) = (config.attestation, watched.attestation);
+        }
         if tls {
             (self.config.tls, self.watched.tls) = (config.tls, watched.tls);
         }
@@ -177,9 +195,17 @@ impl Reloader {
             auth: self.watched.auth.settled(),
         };
         let (tls, auth) = self.read(&self.config, asked);
-        for section in [tls.then_some("tls"), auth.then_some("auth")].into_iter().flatten() {
+        let attestation = self.watched.attestation.settled() && self.read_attestation(&self.config);
+        let sections = [("tls", tls), ("auth", auth), ("attestation", attestation)];
+        for (section, _) in sections.into_iter().filter(|(_, reloaded)| *reloaded) {
             tracing::info!(section, "files have changed and were reloaded");
         }
+    }
+
+    /// Reads the files of `[attestation]`. Returns true if they could be used.
+    fn read_attestation(&self, config: &Config) -> bool {
+        let loaded = self.attestation.load(&config.attestation);
+        loaded.map_err(|why| kept("attestation", why)).is_ok()
     }
 
     /// Returns true if the other nodes let this one in with a key.
@@ -190,9 +216,6 @@ impl Reloader {
 
     /// Reads what is asked for, by `config`. Answers what was asked for and could be used.
     fn read(&self, config: &Config, asked: Asked) -> (bool, bool) {
-        let kept = |section: &str, why: String| {
-            tracing::warn!(section, %why, "this section was not reloaded and stays as it was");
-        };
         let tls = asked.tls
             && match self.certificates.reload(&config.tls, |key| self.is_current(key)) {
                 Ok(withdrawn) => {
@@ -216,6 +239,10 @@ impl Reloader {
         let auth = asked.auth && replace().map_err(|why| kept("auth", why)).is_ok();
         (tls, auth)
     }
+}
+
+fn kept(section: &str, why: String) {
+    tracing::warn!(section, %why, "this section was not reloaded and stays as it was");
 }
 
 #[cfg(test)]

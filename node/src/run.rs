@@ -27,8 +27,10 @@ use crate::env::Env;
 use crate::exit::{Exit, Failure};
 use crate::facts::Facts;
 use crate::latency;
+use crate::link::Connector;
 use crate::presence::Presence;
 use crate::rebalancer::{self, RebalancerPort};
+use crate::replication;
 use crate::vitals::Vitals;
 
 /// How long founding a cluster may take: it is one entry in this node's own log.
@@ -75,6 +77,7 @@ pub struct Node {
     facts: Arc<Facts>,
     registry: api_server::metrics::Shared,
     loops: controllers::Running,
+    replication: replication::Running,
     api: Server,
     server: JoinHandle<()>,
     waiting: JoinHandle<()>,
@@ -84,7 +87,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// Starts one: consensus, the loops that keep its cluster going, and the API, in this order.
+    /// Starts one: consensus, the loops that keep its cluster going, replication, and the API, in this order.
     ///
     /// # Errors
     /// Its stores are damaged or another's, or its configuration does not hold together.
@@ -111,9 +114,14 @@ impl Node {
             incarnation,
             pinned,
             founder,
+            link,
+            keys,
+            tail_files,
         } = env;
         let identity = identity(&config)?;
         let own = config.own_addresses().map_err(|why| Failure::new(Exit::Config, why))?;
+
+        let state_store = Arc::downgrade(&state);
 
         // Consensus. From here on the node takes part in its cluster, if it is a member of one.
         let handle = raft::start(raft::Boot {
@@ -154,7 +162,8 @@ impl Node {
         let loops = controllers::start(
             handle.clone(),
             controllers::Config {
-                init: Some(init),
+                // A cluster that follows another gets its mesh from there.
+                init: config.replication.follow.0.is_empty().then_some(init),
                 cluster: identity.cluster.clone(),
                 facts: statemachine::cluster::NodeFacts {
                     api: format!("https://{}", own.api),
@@ -174,6 +183,28 @@ impl Node {
             },
         );
 
+        let registry = api_server::metrics::Shared::default();
+        let replication = replication::Parts {
+            follow: config.replication.follow.0.clone(),
+            connector: Connector {
+                mesh: identity.mesh,
+                dial: dial.clone(),
+                clock: clock.clone(),
+                options: link,
+            },
+            host: replication::Host {
+                raft: handle.clone(),
+                state: state_store,
+                keys,
+                auth: auth.clone(),
+                clock: clock.clone(),
+                hearing: loops.hearing(),
+            },
+            rng,
+            tail_files,
+        };
+        let replication = replication::start(replication, &mut registry.lock());
+
         // The API, last: whoever gets in finds everything behind it.
         let facts = Arc::new(Facts {
             handle: handle.clone(),
@@ -185,7 +216,6 @@ impl Node {
             raft: config.raft.clone(),
         });
         let api_stop = CancellationToken::new();
-        let registry = api_server::metrics::Shared::default();
         let audit_log = audit_log.map(|log| log.start(handle.clone(), &mut registry.lock()));
         let refusals = RefusalSink {
             trail: refusals,
@@ -209,6 +239,7 @@ impl Node {
             facts: facts.clone(),
             presence: Arc::new(Presence(loops.hearing())),
             rebalancer: Arc::new(RebalancerPort(loops.rebalancer())),
+            replication: replication.port.clone(),
             registry: registry.clone(),
             threads,
             config: api_server::Config {
@@ -234,6 +265,7 @@ impl Node {
             facts,
             registry,
             loops,
+            replication,
             api,
             server,
             waiting,
@@ -246,6 +278,11 @@ impl Node {
     /// Consensus, for who wants to look.
     pub fn handle(&self) -> &Handle {
         &self.handle
+    }
+
+    /// Returns the node's replication.
+    pub fn replication(&self) -> &::replication::Handle {
+        &self.replication.port.handle
     }
 
     /// The node's metrics.
@@ -288,6 +325,8 @@ impl Node {
             abort.abort();
             tracing::warn!("requests were still under way when the node stopped");
         }
+        // Requests need the mesh lease until they have ended.
+        self.replication.stop().await;
         if tokio::time::timeout_at(deadline, self.loops.stop()).await.is_err() {
             tracing::warn!("the loops did not stop in time");
         }

@@ -11,6 +11,7 @@ use super::authority::{self, Authority};
 use super::files::{self, Secrecy};
 use super::identity::Identity;
 use super::issue::{self, Issued};
+use super::statement;
 use super::token::{self, Claims};
 use crate::args::input_file;
 use crate::config::check::is_id;
@@ -99,6 +100,55 @@ pub enum Command {
     },
     /// Sign a token and write it to a file.
     Token(TokenArgs),
+    /// Issue the witness's certificate and key.
+    Witness(WitnessArgs),
+    /// Sign an attestation statement for the identity and key in a node's or witness's certificate.
+    Attest(AttestArgs),
+}
+
+/// Arguments of `certs witness`.
+#[derive(Debug, Args)]
+pub struct WitnessArgs {
+    #[command(flatten)]
+    ca: CaFiles,
+    /// The mesh's id.
+    #[arg(long)]
+    mesh: String,
+    /// A host name or IP address under which the witness is reached. Repeat for more.
+    #[arg(long = "host", required = true)]
+    hosts: Vec<String>,
+    #[command(flatten)]
+    output: Output,
+    /// Days until it expires; never later than the CA.
+    #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=36_500))]
+    days: u32,
+}
+
+impl WitnessArgs {
+    fn issue(&self) -> Result<Issued, Error> {
+        let mesh = id("mesh", &self.mesh)?.to_owned();
+        issue::issue(&self.ca.load()?, &Identity::Witness { mesh }, &self.hosts, self.days)
+    }
+}
+
+/// Arguments of `certs attest`.
+#[derive(Debug, Args)]
+pub struct AttestArgs {
+    /// The attestation authority's private key, made by `certs jwt-key`.
+    #[arg(long, value_parser = input_file())]
+    key: PathBuf,
+    /// The certificate of the node or witness.
+    #[arg(long, value_parser = input_file())]
+    cert: PathBuf,
+    /// The statement's lifetime: a number and s, m, h or d.
+    #[arg(long, default_value = "90d", value_parser = token::parse_ttl)]
+    ttl: Duration,
+    /// The file to write; `-` is standard output.
+    #[arg(long)]
+    out: PathBuf,
+    /// Replace the file if it is there.
+    #[arg(long)]
+    force: bool,
 }
 
 /// Where a certificate and its key go: `<out>.crt` and `<out>.key`.
@@ -244,6 +294,11 @@ pub fn run(command: &Command) -> Result<Vec<PathBuf>, Error> {
         Command::JwtKey { output } => {
             let made = token::new_key()?;
             output.write_pair("pub", &made.public, &made.private)
+        }
+        Command::Witness(args) => args.output.write(&args.issue()?),
+        Command::Attest(args) => {
+            let signed = statement::sign(&args.key, &args.cert, args.ttl)?;
+            files::write(&args.out, signed.as_bytes(), Secrecy::Public, args.force)
         }
         Command::Token(args) => {
             let signed = token::sign(&args.key, &args.claims()?)?;

@@ -37,6 +37,11 @@ pub enum Identity {
         /// The peer's id.
         id: String,
     },
+    /// `spiffe://<mesh>/witness`
+    Witness {
+        /// The mesh.
+        mesh: String,
+    },
 }
 
 impl fmt::Display for Identity {
@@ -45,17 +50,27 @@ impl fmt::Display for Identity {
             Self::Node { mesh, cluster, node } => write!(f, "spiffe://{mesh}/cluster/{cluster}/node/{node}"),
             Self::Client { mesh, name } => write!(f, "spiffe://{mesh}/client/{name}"),
             Self::Peer { mesh, id } => write!(f, "spiffe://{mesh}/peer/{id}"),
+            Self::Witness { mesh } => write!(f, "spiffe://{mesh}/witness"),
         }
     }
 }
 
 impl Identity {
-    /// Reads a SPIFFE id of one of the three forms; `None` for anything else.
+    /// Returns the mesh that the identity belongs to.
+    pub fn mesh(&self) -> &str {
+        match self {
+            Self::Node { mesh, .. } | Self::Client { mesh, .. } | Self::Peer { mesh, .. } | Self::Witness { mesh } => {
+                mesh
+            }
+        }
+    }
+
+    /// Reads a SPIFFE id of one of the four forms; `None` for anything else.
     pub fn parse(uri: &str) -> Option<Self> {
         let mut parts = uri.strip_prefix("spiffe://")?.split('/');
         let mesh = parts.next().filter(|mesh| is_id(mesh))?.to_owned();
-        let identity = match (parts.next()?, parts.next()?, parts.next(), parts.next()) {
-            ("cluster", cluster, Some("node"), Some(node)) if is_id(cluster) => {
+        let identity = match (parts.next()?, parts.next(), parts.next(), parts.next()) {
+            ("cluster", Some(cluster), Some("node"), Some(node)) if is_id(cluster) => {
                 let number = node.parse::<u64>().ok().filter(|&number| number > 0)?;
                 // One identity, one spelling: no sign, no leading zero.
                 if number.to_string() != node {
@@ -67,11 +82,12 @@ impl Identity {
                     node: number,
                 }
             }
-            ("client", name, None, None) if is_id(name) => Self::Client {
+            ("client", Some(name), None, None) if is_id(name) => Self::Client {
                 mesh,
                 name: name.to_owned(),
             },
-            ("peer", id, None, None) if is_id(id) => Self::Peer {
+            ("witness", None, None, None) => Self::Witness { mesh },
+            ("peer", Some(id), None, None) if is_id(id) => Self::Peer {
                 mesh,
                 id: id.to_owned(),
             },
@@ -119,6 +135,7 @@ mod tests {
     #[test]
     fn identities_are_read_back_as_they_are_written() {
         for identity in [
+            Identity::Witness { mesh: "m".into() },
             Identity::Node {
                 mesh: "m".into(),
                 cluster: "eu-1".into(),
@@ -144,6 +161,8 @@ mod tests {
             "spiffe://",
             "spiffe://m",
             "spiffe://m/node/1",
+            "spiffe://m/witness/",
+            "spiffe://m/witness/1",
             "https://m/client/a",
             "spiffe://m/client/",
             "spiffe://m/client/a/b",

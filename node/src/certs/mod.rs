@@ -10,6 +10,7 @@ pub mod command;
 pub mod files;
 pub mod identity;
 pub mod issue;
+pub mod statement;
 pub mod token;
 
 use std::path::PathBuf;

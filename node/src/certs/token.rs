@@ -100,17 +100,7 @@ pub fn sign(key_file: &Path, claims: &Claims) -> Result<String, Error> {
             claims.mesh
         )));
     }
-    let content = |detail: String| Error::Content {
-        path: key_file.to_owned(),
-        detail,
-    };
-    let pem = files::key(&files::read(key_file)?, key_file)?.serialize_pem();
-    let key = EncodingKey::from_ec_pem(pem.as_bytes())
-        .map_err(|error| content(format!("not an ECDSA private key: {error}")))?;
-    let now = SystemTime::now()
-        .duration_since(SystemTime::UNIX_EPOCH)
-        .map_err(|_| Error::Invalid("this machine's clock stands before 1970".to_owned()))?
-        .as_secs();
+    let (key, now) = (signing_key(key_file)?, now_s()?);
     let mut id = [0_u8; 16];
     aws_lc_rs::rand::fill(&mut id).map_err(|_| Error::Crypto {
         doing: "drawing a token id",
@@ -132,6 +122,21 @@ pub fn sign(key_file: &Path, claims: &Claims) -> Result<String, Error> {
         doing: "signing the token",
         detail: error.to_string(),
     })
+}
+
+/// Reads a private key for ES256.
+pub(super) fn signing_key(key_file: &Path) -> Result<EncodingKey, Error> {
+    let pem = files::key(&files::read(key_file)?, key_file)?.serialize_pem();
+    EncodingKey::from_ec_pem(pem.as_bytes()).map_err(|error| Error::Content {
+        path: key_file.to_owned(),
+        detail: format!("not an ECDSA private key: {error}"),
+    })
+}
+
+/// Returns the time in seconds since 1970.
+pub(super) fn now_s() -> Result<u64, Error> {
+    let now = SystemTime::UNIX_EPOCH.elapsed().map(|since| since.as_secs());
+    now.map_err(|_| Error::Invalid("this machine's clock stands before 1970".to_owned()))
 }
 
 fn is_peer(subject: &str, mesh: &str) -> bool {

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use super::Config;
 use super::document::{Entries, Place, Problems};
 use super::sections::{
-    Api, Audit, Auth, AuthBinding, Limits, Log, Mesh, Node, Raft, Retention, Storage, Telemetry, Tls,
+    Api, Attestation, Audit, Auth, AuthBinding, Limits, Log, Mesh, Node, Raft, Replication, Retention, Storage,
+    Telemetry, Tls, Witness,
 };
 
 /// The scopes a binding may grant.
@@ -202,6 +203,30 @@ pub(super) fn telemetry(telemetry: &Telemetry, entries: &Entries<'_>, problems: 
             &entries.place_of("otlp_endpoint"),
             "`otlp_endpoint` is not `http://host:port`",
             Some("a collector on this machine can send traces on over TLS".to_owned()),
+        );
+    }
+}
+
+pub(super) fn replication(replication: &Replication, entries: &Entries<'_>, problems: &mut Problems) {
+    for why in replication
+        .follow
+        .0
+        .iter()
+        .filter_map(|address| host_and_port(address).err())
+    {
+        let help = "give the API addresses of another cluster's nodes, without `https://`".to_owned();
+        problems.add(&entries.place_of("follow"), format!("`follow`: {why}"), Some(help));
+    }
+}
+
+pub(super) fn attestation(_: &Attestation, _: &Entries<'_>, _: &mut Problems) {}
+
+pub(super) fn witness(witness: &Witness, entries: &Entries<'_>, problems: &mut Problems) {
+    if !is_id(&witness.mesh) {
+        problems.add(
+            &entries.place_of("mesh"),
+            format!("`mesh`: {:?} is not an id", witness.mesh),
+            None,
         );
     }
 }

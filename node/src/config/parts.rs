@@ -57,6 +57,7 @@ impl Config {
             reads_waiting: size(raft.reads_waiting_max),
             snapshot_after_entries: raft.snapshot_entries,
             keep_entries: raft.log_entries_kept,
+            passive_keep_bytes: defaults.passive_keep_bytes,
             purge_batch: raft.log_purge_entries_min,
             rebuild_log_bytes: raft.rebuild_log_bytes_max,
             append_entries: raft.append_entries_max,

@@ -2,6 +2,9 @@
 
 use std::path::Path;
 
+use toml::de::DeTable;
+
+use super::document::{FormerKey, Place};
 use super::*;
 
 fn parse(text: &str, environment: &[(&str, &str)]) -> Result<Config, Box<Invalid>> {

@@ -1,8 +1,9 @@
 //! Dialling other nodes.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -10,12 +11,16 @@ use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use raft::env::{BoxStream, ConnInfo, Dial, Purpose, Target, Transport};
+use raft::env::{BoxStream, ConnInfo, Dial, PeerIdentity, Purpose, Target, Transport};
 
 use super::Certificates;
 use super::standing::Side;
 use crate::certs::identity::Identity;
 use crate::config::check::host_and_port;
+use crate::link::QuicDial;
+
+/// Silence after which a link over QUIC is dropped. This leaves time to fall back to TCP within the mesh lease.
+const QUIC_SILENCE_MAX: Duration = Duration::from_secs(2);
 
 /// The production [`Dial`]: TCP, then TLS with both sides' certificates.
 #[derive(Debug)]
@@ -41,15 +46,25 @@ impl TlsDial {
         let config = match to.purpose {
             Purpose::Raft => current.dial_raft.clone(),
             Purpose::Api => current.dial_api.clone(),
+            Purpose::Link if self.certificates.not_after() < SystemTime::now() => {
+                return Err(denied(
+                    "this node's certificate has expired. Renew it with `meshkit-node certs renew`",
+                ));
+            }
+            Purpose::Link => current.dial_link.clone(),
         };
         // Sent for whoever routes by it; the verifier judges by identity.
         let name = ServerName::try_from(host.to_owned())
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
-        let stream = TlsConnector::from(config).connect(name, stream).await?;
+        let stream = TlsConnector::from(config).connect(name, stream).await;
+        let stream = stream.map_err(|error| match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+            Some(rustls::Error::General(why)) if to.purpose == Purpose::Link => denied(why),
+            _ => error,
+        })?;
         let identity = self
             .certificates
             .admit(Side::Dialled, stream.get_ref().1.peer_certificates(), &current)?
-            .ok_or_else(|| io::Error::new(io::ErrorKind::PermissionDenied, "the other side showed no certificate"))?;
+            .ok_or_else(|| denied("the other side showed no certificate"))?;
         if let Some(node) = to.node {
             let found = Identity::parse(&identity.uri);
             if !matches!(found, Some(Identity::Node { node: found, .. }) if found == node.0) {
@@ -61,7 +76,7 @@ impl TlsDial {
         }
         let transport = match to.purpose {
             Purpose::Raft => Transport::Raft,
-            Purpose::Api => Transport::H2,
+            Purpose::Api | Purpose::Link => Transport::H2,
         };
         let info = ConnInfo {
             peer,
@@ -70,6 +85,34 @@ impl TlsDial {
             tls: true,
         };
         Ok((Box::new(stream), info))
+    }
+}
+
+fn denied(why: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::PermissionDenied, why)
+}
+
+impl QuicDial for TlsDial {
+    fn dial_quic<'a>(
+        &'a self,
+        host: &'a str,
+        address: SocketAddr,
+    ) -> BoxFuture<'a, io::Result<(api_quic::Client, PeerIdentity)>> {
+        async move {
+            let current = self.certificates.current();
+            let transport = api_quic::config::Transport {
+                silence_max: QUIC_SILENCE_MAX,
+                ping_interval: Some(QUIC_SILENCE_MAX / 4),
+                ..Default::default()
+            };
+            let config = api_quic::config::client(&current.dial_link, &transport).map_err(io::Error::other)?;
+            let dialled = api_quic::dial(address, host, config).await.map_err(io::Error::other)?;
+            let chain = api_quic::peer_certificates(dialled.client().connection());
+            let identity = self.certificates.admit(Side::Dialled, Some(&chain), &current)?;
+            let identity = identity.ok_or_else(|| denied("the other side showed no certificate"))?;
+            Ok((dialled.client().clone(), identity))
+        }
+        .boxed()
     }
 }
 

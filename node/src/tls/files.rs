@@ -34,7 +34,7 @@ const EXPIRES_SOON: Duration = Duration::from_secs(30 * 86_400);
 /// What the listeners and the dialler use at the moment.
 pub struct Certificates {
     /// Who this node is, and therefore what its own certificate has to say.
-    own: Identity,
+    pub(super) own: Identity,
     current: ArcSwap<Loaded>,
     /// The connections that are up and whose other side has shown a certificate.
     standings: Standings,
@@ -52,6 +52,9 @@ pub(super) struct Loaded {
     pub(super) raft: Arc<ServerConfig>,
     pub(super) dial_api: Arc<ClientConfig>,
     pub(super) dial_raft: Arc<ClientConfig>,
+    pub(super) dial_link: Arc<ClientConfig>,
+    /// The own certificate and its intermediates.
+    pub(super) chain: Vec<CertificateDer<'static>>,
     pub(super) signer: NodeKey,
     /// Judges who dials us …
     clients: Arc<dyn ClientCertVerifier>,
@@ -140,6 +143,15 @@ impl Certificates {
         own.map_or(SystemTime::UNIX_EPOCH, |expiry| expiry.not_after)
     }
 
+    /// Returns a warning if the own certificate expires within 30 days.
+    pub fn expiry_warning(&self) -> Option<String> {
+        let left = self.not_after().duration_since(SystemTime::now()).unwrap_or_default();
+        if left.is_zero() {
+            return Some("the node's certificate has expired".to_owned());
+        }
+        (left < EXPIRES_SOON).then(|| format!("the node's certificate expires in {} days", left.as_secs() / 86_400))
+    }
+
     /// What ends first among the node's certificate and those of the authorities that it trusts.
     pub fn nearest_expiry(&self) -> Option<Expiry> {
         self.current
@@ -219,7 +231,9 @@ impl Loaded {
             api: Arc::new(api),
             raft: Arc::new(server(&provider, &roots, chain.clone(), key()?, Purpose::Raft, tls)?),
             dial_api: Arc::new(client(&provider, &verifier, chain.clone(), key()?, Purpose::Api, tls)?),
-            dial_raft: Arc::new(client(&provider, &verifier, chain, key()?, Purpose::Raft, tls)?),
+            dial_raft: Arc::new(client(&provider, &verifier, chain.clone(), key()?, Purpose::Raft, tls)?),
+            dial_link: Arc::new(client(&provider, &verifier, chain.clone(), key()?, Purpose::Link, tls)?),
+            chain,
             expiries,
             authorities: fingerprints,
         })
@@ -297,13 +311,13 @@ fn server(
     let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
     let verifier = match purpose {
         Purpose::Raft => verifier.build(),
-        Purpose::Api => verifier.allow_unauthenticated().build(),
+        Purpose::Api | Purpose::Link => verifier.allow_unauthenticated().build(),
     };
     let verifier = verifier.map_err(|error| file(&tls.ca_file, error.to_string()))?;
     let builder = ServerConfig::builder_with_provider(provider.clone());
     let builder = match purpose {
         Purpose::Raft => builder.with_protocol_versions(&[&rustls::version::TLS13]),
-        Purpose::Api => builder.with_safe_default_protocol_versions(),
+        Purpose::Api | Purpose::Link => builder.with_safe_default_protocol_versions(),
     };
     let mut config = builder
         .map_err(|error| Error::Mismatch(error.to_string()))?
@@ -329,14 +343,14 @@ fn client(
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(|error| Error::Mismatch(error.to_string()))?
         .dangerous()
-        .with_custom_certificate_verifier(verifier.clone())
+        .with_custom_certificate_verifier(Arc::new(verifier.for_purpose(purpose)))
         .with_client_auth_cert(chain, key)
         .map_err(|error| unfit(tls, &error))?;
     config.resumption = Resumption::disabled();
     config.alpn_protocols = match purpose {
         Purpose::Raft => alpn(purpose),
         // Forwarded requests are multiplexed: HTTP/2 or nothing.
-        Purpose::Api => vec![b"h2".to_vec()],
+        Purpose::Api | Purpose::Link => vec![b"h2".to_vec()],
     };
     Ok(config)
 }

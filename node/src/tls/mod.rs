@@ -2,7 +2,8 @@
 //!
 //! All listeners show the node's certificate. The API listeners, over TCP and QUIC, take clients with or without a
 //! certificate of the mesh's authorities, the Raft listener only those with one, and the dialler
-//! insists on a node of this mesh and cluster. What they yield is a byte stream and who is at the
+//! insists on a node of this cluster, or for a link on a node or the witness of this mesh.
+//! What they yield is a byte stream and who is at the
 //! other end: nothing behind them knows TLS. Whether who that is still counts travels with it, as a
 //! standing that a change of the authorities withdraws.
 
@@ -10,6 +11,7 @@ pub mod dial;
 mod endpoint;
 pub mod expiry;
 pub mod files;
+mod keys;
 pub mod listen;
 pub mod quic;
 mod signer;
@@ -51,7 +53,7 @@ pub fn install_provider() {
 fn alpn(purpose: Purpose) -> Vec<Vec<u8>> {
     match purpose {
         Purpose::Raft => vec![b"meshkit-raft/1".to_vec()],
-        Purpose::Api => vec![b"h2".to_vec(), b"http/1.1".to_vec()],
+        Purpose::Api | Purpose::Link => vec![b"h2".to_vec(), b"http/1.1".to_vec()],
     }
 }
 

@@ -27,6 +27,12 @@ impl NodeKey {
         })
     }
 
+    /// Returns an ECDSA P-256 signature with SHA-256, in ASN.1.
+    pub(super) fn sign(&self, message: &[u8]) -> Result<Vec<u8>, String> {
+        let signature = self.key.sign(&SystemRandom::new(), message);
+        Ok(signature.map_err(|error| error.to_string())?.as_ref().to_vec())
+    }
+
     /// The key, as other nodes know it.
     pub(super) fn shown(&self) -> MemberKey {
         self.shown
@@ -37,11 +43,9 @@ impl Signer for Certificates {
     fn sign(&self, message: &[u8]) -> Result<Signed, SignerError> {
         // One state of the files for both halves.
         let current = self.current();
-        let signature = current.signer.key.sign(&SystemRandom::new(), message);
-        let signature = signature.map_err(|error| SignerError(error.to_string()))?;
         Ok(Signed {
             certificate: current.signer.leaf.to_vec(),
-            signature: signature.as_ref().to_vec(),
+            signature: current.signer.sign(message).map_err(SignerError)?,
         })
     }
 

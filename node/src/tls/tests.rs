@@ -398,3 +398,22 @@ fn the_ends_of_all_certificates_in_use_are_shown() {
     );
     drop(tls);
 }
+
+#[test]
+fn hand_over_signature_counts_only_for_its_message_and_from_a_node_of_the_mesh() {
+    use crate::Keys;
+
+    let mesh = Mesh::new();
+    let (verifier, _) = mesh.certificates(node("m", "west", 1));
+    let sign = |mesh: &Mesh, identity| mesh.certificates(identity).0.sign(b"message").unwrap();
+    let good = sign(&mesh, node("m", "east", 1));
+    assert_eq!(verifier.verify(b"message", &good).unwrap().as_str(), "east");
+    assert!(verifier.verify(b"another message", &good).is_err());
+    for wrong in [
+        sign(&mesh, node("other", "east", 1)),
+        sign(&mesh, Identity::Witness { mesh: "m".into() }),
+        sign(&Mesh::new(), node("m", "east", 1)),
+    ] {
+        assert!(verifier.verify(b"message", &wrong).is_err());
+    }
+}

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use raft::env::Purpose;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
@@ -11,20 +12,72 @@ use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, Sign
 
 use crate::certs::identity::{self, Identity};
 
-/// Accepts nodes of our own mesh and cluster whose certificate one of our authorities signed.
+/// Accepts nodes of our own mesh and cluster whose certificate one of our authorities signed. For a link it accepts the
+/// nodes of any cluster of the mesh, and the witness.
 ///
 /// The address a node is dialled at says nothing of who it is: addresses move, and a name in a
 /// certificate would only repeat what the configuration says. Its SPIFFE id does.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct NodeVerifier {
     roots: Arc<RootCertStore>,
     provider: Arc<CryptoProvider>,
     own: Identity,
+    purpose: Purpose,
 }
 
 impl NodeVerifier {
     pub(super) fn new(roots: Arc<RootCertStore>, provider: Arc<CryptoProvider>, own: Identity) -> Self {
-        Self { roots, provider, own }
+        Self {
+            roots,
+            provider,
+            own,
+            purpose: Purpose::Raft,
+        }
+    }
+
+    /// Returns a verifier for connections of one purpose.
+    pub(super) fn for_purpose(&self, purpose: Purpose) -> Self {
+        Self {
+            purpose,
+            ..self.clone()
+        }
+    }
+
+    /// Verifies the far side of a link. The error is meant for operators.
+    fn verify_link(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), String> {
+        // The name comes first: another mesh usually has another authority too, and its name explains more.
+        let own = self.own.mesh();
+        let found = match identity::of_certificate(leaf)
+            .ok()
+            .and_then(|uri| Identity::parse(&uri))
+        {
+            Some(found) if found.mesh() != own => {
+                return Err(format!(
+                    "it belongs to mesh {}, not to mesh {own}. Check the address",
+                    found.mesh()
+                ));
+            }
+            Some(found @ (Identity::Node { .. } | Identity::Witness { .. })) => found,
+            Some(Identity::Client { .. } | Identity::Peer { .. }) | None => {
+                return Err("its certificate names neither a node nor a witness. Check the address".to_owned());
+            }
+        };
+        let why = match self.verify_signed(leaf, intermediates, now) {
+            Ok(()) => return Ok(()),
+            Err(Error::InvalidCertificate(CertificateError::Expired | CertificateError::ExpiredContext { .. })) => {
+                "has expired. Renew it with `meshkit-node certs renew`".to_owned()
+            }
+            Err(Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature)) => {
+                "is not signed by an authority in `tls.ca_file`. Issue it with this mesh's CA".to_owned()
+            }
+            Err(error) => format!("cannot be used: {error}"),
+        };
+        Err(format!("the certificate of {found} {why}"))
     }
 
     /// Checks a chain as of a time, without asking whose it is.
@@ -61,6 +114,11 @@ impl ServerCertVerifier for NodeVerifier {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
+        if self.purpose == Purpose::Link {
+            self.verify_link(end_entity, intermediates, now)
+                .map_err(Error::General)?;
+            return Ok(ServerCertVerified::assertion());
+        }
         self.verify_signed(end_entity, intermediates, now)?;
         let uri = identity::of_certificate(end_entity).map_err(Error::General)?;
         if !is_fellow(&self.own, &uri) {

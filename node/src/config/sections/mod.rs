@@ -5,6 +5,7 @@ mod auth;
 mod cluster;
 mod observe;
 mod raft;
+mod regions;
 mod storage;
 
 pub use api::{Api, Limits, Tls};
@@ -12,6 +13,7 @@ pub use auth::{Auth, AuthBinding};
 pub use cluster::{Member, Mesh, Node};
 pub use observe::{Audit, Log, LogFormat, LogLevel, Telemetry};
 pub use raft::Raft;
+pub use regions::{Attestation, Replication, Witness};
 pub use storage::{Retention, Storage};
 
 /// Exactly representable in JSON: identifiers and counts stay below.
