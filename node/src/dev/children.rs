@@ -1,4 +1,4 @@
-//! The nodes as child processes.
+//! The nodes and the witness as child processes.
 
 use std::fs::File;
 use std::future::Future;
@@ -13,7 +13,7 @@ use tokio::process::{Child, Command};
 use crate::exit::{Exit, Failure};
 use crate::printing::eprintln;
 
-use super::summary::DevNode;
+use super::plan::{self, Plan, Process};
 
 /// How long a child may take to stop before it is killed. More than a node takes by itself.
 const STOP_WITHIN: Duration = Duration::from_secs(15);
@@ -25,7 +25,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 const LOG_TAIL_BYTES: u64 = 2_000;
 
 struct Running {
-    node: DevNode,
+    process: Process,
     pid: u32,
     child: Child,
     /// How it ended, once it has.
@@ -39,19 +39,19 @@ pub struct Children {
 }
 
 impl Children {
-    /// Starts a process per node.
+    /// Starts all processes.
     ///
     /// The children ask the kernel to kill them when the *thread* that made them ends, so this
     /// has to be called on the process's main thread.
-    pub fn start(nodes: &[DevNode]) -> Result<Self, Failure> {
+    pub fn start(plan: &Plan) -> Result<Self, Failure> {
         let failed = |what: String| move |error: std::io::Error| Failure::new(Exit::Failed, format!("{what}: {error}"));
-        let program = std::env::current_exe().map_err(failed("this program's own file".to_owned()))?;
-        let mut running = Vec::with_capacity(nodes.len());
-        for node in nodes {
-            let log = File::create(&node.log).map_err(failed(format!("{}", node.log.display())))?;
+        let program = plan::program()?;
+        let mut running = Vec::new();
+        for process in plan.processes() {
+            let log = process.file("log");
+            let log = File::create(&log).map_err(failed(format!("{}", log.display())))?;
             let child = Command::new(&program)
-                .arg("--config")
-                .arg(&node.config)
+                .args(process.arguments())
                 .arg("--die-with-parent")
                 .arg(std::process::id().to_string())
                 .stdin(Stdio::null())
@@ -61,10 +61,10 @@ impl Children {
                 .process_group(0)
                 .kill_on_drop(true)
                 .spawn()
-                .map_err(failed(format!("node {} cannot be started", node.ports.node)))?;
+                .map_err(failed(format!("{} cannot be started", process.name)))?;
             let pid = child.id().unwrap_or_default();
             running.push(Running {
-                node: node.clone(),
+                process: process.clone(),
                 pid,
                 child,
                 ended: None,
@@ -74,25 +74,25 @@ impl Children {
         Ok(Self { running })
     }
 
-    /// The process id of a node, also after it has ended.
-    pub fn pid(&self, node: u16) -> u32 {
+    /// The process id of a child, also after it has ended.
+    pub fn pid(&self, process: &Process) -> u32 {
         self.running
             .iter()
-            .find(|child| child.node.ports.node == node)
+            .find(|child| child.process.identity == process.identity)
             .map_or(0, |child| child.pid)
     }
 
-    /// Looks which have ended. Answers whether any still runs.
+    /// Notes the children that have ended. Returns true if any node still runs.
     fn look(&mut self) -> bool {
         let mut alive = false;
         for child in &mut self.running {
             if child.ended.is_none() {
                 match child.child.try_wait() {
                     Ok(ended) => child.ended = ended,
-                    Err(error) => eprintln!("node {}: cannot be waited for: {error}", child.node.ports.node),
+                    Err(error) => eprintln!("{}: cannot be waited for: {error}", child.process.name),
                 }
             }
-            alive |= child.ended.is_none();
+            alive |= child.ended.is_none() && !child.process.is_witness();
         }
         alive
     }
@@ -106,16 +106,16 @@ impl Children {
                 continue;
             }
             eprintln!(
-                "node {} (pid {}) {}. It is not started again; to do so:\n  meshkit-node --config {}",
-                child.node.ports.node,
+                "{} (pid {}) {}. It is not started again; to do so:\n  meshkit-node {}",
+                child.process.name,
                 child.pid,
                 how(status),
-                child.node.config.display()
+                child.process.arguments().join(" ")
             );
         }
     }
 
-    /// Resolves when none runs any more; reports each that ends before.
+    /// Resolves when no node runs any more; reports each that ends before.
     pub async fn all_dead(&mut self) {
         while self.look() {
             self.report();
@@ -143,8 +143,8 @@ impl Children {
                 && let Err(error) = kill_process(pid, Signal::TERM)
             {
                 eprintln!(
-                    "node {} (pid {}): cannot be told to stop: {error}",
-                    child.node.ports.node, child.pid
+                    "{} (pid {}): cannot be told to stop: {error}",
+                    child.process.name, child.pid
                 );
             }
         }
@@ -152,8 +152,8 @@ impl Children {
         for child in self.running.iter_mut().filter(|child| child.ended.is_none()) {
             if tokio::time::timeout_at(deadline, child.child.wait()).await.is_err() {
                 eprintln!(
-                    "node {} (pid {}) did not stop in time and is killed",
-                    child.node.ports.node, child.pid
+                    "{} (pid {}) did not stop in time and is killed",
+                    child.process.name, child.pid
                 );
                 // The only failure is that it has ended in this moment.
                 let _ = child.child.kill().await;
@@ -165,8 +165,9 @@ impl Children {
     pub fn last_lines(&self) -> String {
         let mut told = String::new();
         for child in &self.running {
-            let tail = tail(&child.node.log).unwrap_or_else(|error| error.to_string());
-            told.push_str(&format!("--- {}\n{}\n", child.node.log.display(), tail.trim_end()));
+            let log = child.process.file("log");
+            let tail = tail(&log).unwrap_or_else(|error| error.to_string());
+            told.push_str(&format!("--- {}\n{}\n", log.display(), tail.trim_end()));
         }
         told
     }

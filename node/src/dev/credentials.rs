@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use crate::certs::authority::{self, Authority};
 use crate::certs::files::{self, Secrecy};
-use crate::certs::identity::Identity;
 use crate::certs::token::{self, Claims};
 use crate::certs::{self, issue};
 use crate::exit::{Exit, Failure};
 
 use super::layout::Layout;
+use super::plan::Plan;
 
 /// Tokens of a mesh that lives for a day or two need not end sooner.
 const TOKEN_TTL: Duration = Duration::from_secs(30 * 86_400);
@@ -39,8 +39,9 @@ pub struct Credentials {
     pub tokens: BTreeMap<&'static str, String>,
 }
 
-/// Issues everything a mesh of `nodes` nodes needs.
-pub fn issue(layout: &Layout, mesh: &str, cluster: &str, nodes: u16) -> Result<Credentials, Failure> {
+/// Issues all certificates and tokens.
+pub fn issue(layout: &Layout, plan: &Plan) -> Result<Credentials, Failure> {
+    let mesh = &plan.mesh;
     let failed = |error: certs::Error| Failure::new(Exit::Failed, error.to_string());
     let secret = |path: &Path, text: &str| files::write(path, text.as_bytes(), Secrecy::Secret, false).map(drop);
     let public = |path: &Path, text: &str| files::write(path, text.as_bytes(), Secrecy::Public, false).map(drop);
@@ -52,17 +53,11 @@ pub fn issue(layout: &Layout, mesh: &str, cluster: &str, nodes: u16) -> Result<C
         .map_err(failed)?;
     let ca = Authority::from_pem(&made.certificate, &made.key, &ca_file, &ca_key_file).map_err(failed)?;
     let hosts = HOSTS.map(str::to_owned);
-    for node in 1..=nodes {
-        let directory = layout.node(cluster, node);
-        layout.make(&directory)?;
-        let identity = Identity::Node {
-            mesh: mesh.to_owned(),
-            cluster: cluster.to_owned(),
-            node: u64::from(node),
-        };
-        let issued = issue::issue(&ca, &identity, &hosts, DAYS).map_err(failed)?;
-        secret(&directory.join("node.key"), &issued.key)
-            .and_then(|()| public(&directory.join("node.crt"), &issued.certificate))
+    for process in plan.processes() {
+        layout.make(&process.directory)?;
+        let issued = issue::issue(&ca, &process.identity, &hosts, DAYS).map_err(failed)?;
+        secret(&process.file("key"), &issued.key)
+            .and_then(|()| public(&process.file("crt"), &issued.certificate))
             .map_err(failed)?;
     }
 

@@ -56,8 +56,7 @@ pub struct Fleet {
 /// # Errors
 /// When it is not beside this one.
 pub fn program() -> Result<PathBuf, Failure> {
-    let failed = |error: std::io::Error| Failure::new(Exit::Failed, format!("this program's own file: {error}"));
-    let path = std::env::current_exe().map_err(failed)?.with_file_name(PROGRAM);
+    let path = super::plan::program()?.with_file_name(PROGRAM);
     if path.is_file() {
         return Ok(path);
     }

@@ -8,6 +8,8 @@
 //! <dir>/jwt.pub, jwt.key     the key tokens are signed with
 //! <dir>/tokens/<name>.jwt    tokens
 //! <dir>/<cluster>/node-<n>/  node.toml, node.crt, node.key, node.log, data/
+//! <dir>/<cluster>/context.toml  a context that names only this region
+//! <dir>/witness/             witness.toml, witness.crt, witness.key, witness.log, data/
 //! ```
 
 use std::fs::{DirBuilder, File, OpenOptions};
@@ -87,16 +89,6 @@ impl Layout {
     /// A file or directory right below the root.
     pub fn file(&self, name: &str) -> PathBuf {
         self.root.join(name)
-    }
-
-    /// Where a cluster's nodes are.
-    pub fn cluster(&self, cluster: &str) -> PathBuf {
-        self.root.join(cluster)
-    }
-
-    /// Where a node's files are.
-    pub fn node(&self, cluster: &str, node: u16) -> PathBuf {
-        self.cluster(cluster).join(format!("node-{node}"))
     }
 
     /// Makes a directory that only its owner can look into.

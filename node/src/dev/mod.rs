@@ -5,11 +5,15 @@
 //! `dev.json`, and then only watches. A child that dies is reported, never started again: this
 //! is for trying what a mesh does when nodes die. With `--peers`, one more child plays data-plane
 //! peers that own and serve the shards of a namespace, and ready means that every shard is served.
+//! With `--regions`, ready also means that every passive cluster can take over.
 
+mod api;
 mod children;
+mod configs;
 mod credentials;
 mod fleet;
 mod layout;
+mod plan;
 mod ports;
 mod ready;
 mod summary;
@@ -17,7 +21,7 @@ mod summary;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 
 use crate::LoadPattern;
 use crate::config::check::is_id;
@@ -26,26 +30,41 @@ use crate::printing::eprintln;
 
 use tokio::time::Instant;
 
+use api::Api;
 use children::Children;
 use fleet::Fleet;
 use layout::Layout;
+use plan::Plan;
 
 /// How long all nodes together may take to become ready.
 const READY_WITHIN: Duration = Duration::from_secs(45);
 
-/// The cluster's id: region 0 of the development mesh.
-const CLUSTER: &str = "dev-1";
+/// The fencing of a development mesh.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Fencing {
+    /// The active cluster needs a lease, and a witness is started.
+    Lease,
+    /// The operator makes sure that the old active cluster is down. There is no witness.
+    Manual,
+}
 
 /// How a development mesh is made.
 #[derive(Clone, Debug, Args)]
 pub struct Options {
-    /// How many nodes the cluster has.
+    /// How many nodes each cluster has.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     pub nodes: u16,
+    /// Number of regions. The cluster dev-1 is active; dev-2 and later ones are passive and can take over.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=8))]
+    pub regions: u16,
+    /// Fencing for an emergency failover [default: lease with several regions, else manual]
+    #[arg(long, value_name = "HOW")]
+    pub fencing: Option<Fencing>,
     /// Where everything is kept. Has to be absent or empty, unless --fresh is given.
     #[arg(long, default_value = "./.meshkit-dev")]
     pub data_dir: PathBuf,
-    /// Node n listens at this port + n, and for other nodes at + 100 + n. 0 picks free ports.
+    /// Node n (from 1) of region r (from 0) listens at this port + 10r + n, and for Raft 100 above that. The witness
+    /// listens at this port. 0 picks free ports.
     #[arg(long, default_value_t = 7400, value_parser = ports::base)]
     pub base_port: u16,
     /// Play so many data-plane peers, in three zones: registered, with heartbeats, serving shards.
@@ -66,6 +85,15 @@ pub struct Options {
 }
 
 impl Options {
+    fn fencing(&self) -> Fencing {
+        let default = if self.regions > 1 {
+            Fencing::Lease
+        } else {
+            Fencing::Manual
+        };
+        self.fencing.unwrap_or(default)
+    }
+
     fn fleet(&self) -> Option<fleet::Spec> {
         let Self { shards, load, .. } = *self;
         self.peers.map(|peers| fleet::Spec { peers, shards, load })
@@ -89,21 +117,19 @@ pub async fn run(options: &Options) -> Result<(), Failure> {
     let spec = options.fleet();
     let program = spec.map(|_| fleet::program()).transpose()?;
     let layout = Layout::prepare(&options.data_dir, options.fresh)?;
-    let ports = ports::assign(options.nodes, options.base_port)?;
-    let credentials = credentials::issue(&layout, &options.mesh, CLUSTER, options.nodes)?;
-    let nodes = summary::write_configs(&layout, &options.mesh, CLUSTER, &ports)?;
-    let context = summary::write_context(&layout, &nodes)?;
+    let plan = Plan::new(options, &layout)?;
+    let credentials = credentials::issue(&layout, &plan)?;
+    let context = configs::write_all(&layout, &plan)?;
 
     let deadline = Instant::now() + READY_WITHIN;
-    let mut children = Children::start(&nodes)?;
-    eprintln!(
-        "Starting {} nodes; their logs are in {}",
-        nodes.len(),
-        layout.cluster(CLUSTER).display()
-    );
+    let mut children = Children::start(&plan)?;
+    for region in &plan.regions {
+        let logs = layout.file(&region.cluster);
+        eprintln!("Starting {} nodes; their logs are in {}", options.nodes, logs.display());
+    }
     let mut fleet = None;
     let begin = async {
-        ready::all(&nodes, &credentials.ca_file, READY_WITHIN).await?;
+        ready::all(&plan, &Api::new(&credentials)?, deadline).await?;
         if let Some((spec, program)) = spec.zip(program) {
             eprintln!("Starting {} simulated peers", spec.peers);
             let started = Fleet::start(&layout, &program, &options.mesh, &context, spec);
@@ -131,14 +157,14 @@ pub async fn run(options: &Options) -> Result<(), Failure> {
     }
 
     let told = summary::Summary {
-        mesh: &options.mesh,
-        cluster: CLUSTER,
+        plan: &plan,
+        children: &children,
         context: &context,
         credentials: &credentials,
         fleet: spec,
     };
-    told.write(&layout, &nodes, &children)?;
-    told.print(&nodes, &children);
+    told.write(&layout)?;
+    told.print();
 
     let asked = stop.asked();
     match &mut fleet {

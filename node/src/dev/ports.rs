@@ -4,20 +4,6 @@ use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 
 use crate::exit::{Exit, Failure};
 
-/// The ports of one node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Ports {
-    /// The node's number, from 1.
-    pub node: u16,
-    /// Its API port.
-    pub api: u16,
-    /// Its Raft port.
-    pub raft: u16,
-}
-
-/// The Raft port's distance from the API port.
-const RAFT_OFFSET: u16 = 100;
-
 /// Where free ports are looked for: below what the system hands out to outgoing connections
 /// (from 32768), so that no connection sits on a node's port while that node is down.
 const FREE: std::ops::Range<u16> = 10_000..32_000;
@@ -36,28 +22,32 @@ pub fn base(text: &str) -> Result<u16, String> {
     }
 }
 
-/// Assigns ports to nodes 1 to `nodes`: from `base`, or free ones when it is 0.
-pub fn assign(nodes: u16, base: u16) -> Result<Vec<Ports>, Failure> {
-    // Held until all are chosen, so that none is chosen twice.
-    let mut held = Vec::new();
-    let mut assigned = Vec::new();
-    for node in 1..=nodes {
-        let (api, raft) = if base == 0 {
-            (free(&mut held)?, free(&mut held)?)
-        } else {
-            (base + node, base + RAFT_OFFSET + node)
-        };
-        for port in [api, raft] {
-            if base != 0 && (TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_err() || !udp_is_free(port)) {
-                return Err(Failure::new(
-                    Exit::Config,
-                    format!("port {port} is taken; choose others with --base-port, or 0 for free ones"),
-                ));
-            }
-        }
-        assigned.push(Ports { node, api, raft });
+/// Hands out ports: at offsets from a base, or free ones if the base is 0.
+pub struct Ports {
+    base: u16,
+    /// Free ports stay bound until all are chosen, so that none is chosen twice.
+    held: Vec<TcpListener>,
+}
+
+impl Ports {
+    pub fn new(base: u16) -> Self {
+        Self { base, held: Vec::new() }
     }
-    Ok(assigned)
+
+    /// Returns a port that is free for TCP and UDP.
+    pub fn take(&mut self, offset: u16) -> Result<u16, Failure> {
+        if self.base == 0 {
+            return free(&mut self.held);
+        }
+        let port = self.base + offset;
+        if TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_err() || !udp_is_free(port) {
+            return Err(Failure::new(
+                Exit::Config,
+                format!("port {port} is taken; choose others with --base-port, or 0 for free ones"),
+            ));
+        }
+        Ok(port)
+    }
 }
 
 /// Whether HTTP/3 finds the same port.
@@ -90,10 +80,16 @@ mod tests {
     fn ports_follow_the_rule_or_are_free_and_different() {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let taken = listener.local_addr().unwrap().port();
-        assert!(assign(1, taken - 1).unwrap_err().message.contains(&taken.to_string()));
+        assert!(
+            Ports::new(taken - 1)
+                .take(1)
+                .unwrap_err()
+                .message
+                .contains(&taken.to_string())
+        );
 
-        let free = assign(9, 0).unwrap();
-        let mut all: Vec<_> = free.iter().flat_map(|ports| [ports.api, ports.raft]).collect();
+        let mut free = Ports::new(0);
+        let mut all: Vec<_> = (0..18).map(|offset| free.take(offset).unwrap()).collect();
         all.sort_unstable();
         all.dedup();
         assert_eq!(all.len(), 18);

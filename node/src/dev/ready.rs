@@ -1,83 +1,106 @@
-//! Whether the nodes are ready: `GET /readyz` over TLS, as any probe would ask.
+//! Brings started processes to a ready mesh, through the API as an operator would.
 
-use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
-use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, RootCertStore};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use http::Method;
+use serde_json::{Value, json};
 use tokio::time::Instant;
-use tokio_rustls::TlsConnector;
 
-use super::summary::DevNode;
+use super::api::Api;
+use super::plan::{Plan, Process, Region};
 
 const ASK_EVERY: Duration = Duration::from_millis(100);
 
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+const REASON: &str = "set up the development mesh";
 
-/// Waits until every node says that it is ready.
+/// Describes the regions, and waits until all processes are ready, every passive can take over, and any lease is in force.
 ///
 /// # Errors
-/// After `within`, naming the nodes that are not and what they said last.
-pub async fn all(nodes: &[DevNode], ca_file: &Path, within: Duration) -> Result<(), String> {
-    let deadline = Instant::now() + within;
-    let tls = connector(ca_file)?;
-    let mut waiting: Vec<(&DevNode, String)> = nodes.iter().map(|node| (node, "not asked yet".to_owned())).collect();
+/// After `deadline`, with the last response of the process that is not ready.
+pub async fn all(plan: &Plan, api: &Api, deadline: Instant) -> Result<(), String> {
+    let first = plan.processes().next().ok_or("there is no node")?;
+    let is_replicated = plan.regions.len() > 1 || plan.witness.is_some();
+    if is_replicated {
+        for (number, region) in (1..).zip(&plan.regions) {
+            retry(first, deadline, || describe(api, first, plan, region, number)).await?;
+        }
+    }
+    if let Some(witness) = &plan.witness {
+        let patch = json!({"settings": {"replication.witness": witness.address()}, "reason": REASON});
+        retry(first, deadline, || {
+            api.call(first.port, Method::PATCH, "/meshkit/config", Some(&patch))
+        })
+        .await?;
+    }
+    for process in plan.processes() {
+        retry(process, deadline, || api.get(process.port, "/readyz")).await?;
+    }
+    for node in plan
+        .processes()
+        .filter(|process| is_replicated && !process.is_witness())
+    {
+        let check = || async { check_status(plan, &api.get(node.port, "/meshkit/replication").await?) };
+        retry(node, deadline, check).await?;
+    }
+    Ok(())
+}
+
+async fn retry<T, F: Future<Output = Result<T, String>>>(
+    process: &Process,
+    deadline: Instant,
+    attempt: impl Fn() -> F,
+) -> Result<T, String> {
     loop {
-        let mut still = Vec::new();
-        for (node, _) in waiting {
-            let asked = tokio::time::timeout(ANSWER_WITHIN, ask(&tls, node.ports.api)).await;
-            match asked {
-                Ok(Ok(200)) => {}
-                Ok(Ok(status)) => still.push((node, format!("answers {status}"))),
-                Ok(Err(error)) => still.push((node, error.to_string())),
-                Err(_) => still.push((node, "does not answer".to_owned())),
-            }
+        match attempt().await {
+            Ok(result) => return Ok(result),
+            Err(why) if Instant::now() >= deadline => return Err(format!("{}: {why}", process.name)),
+            Err(_) => tokio::time::sleep(ASK_EVERY).await,
         }
-        if still.is_empty() {
-            return Ok(());
-        }
-        if Instant::now() >= deadline {
-            let told: Vec<_> = still
-                .iter()
-                .map(|(node, why)| format!("node {} {why}", node.ports.node))
-                .collect();
-            return Err(format!("after {} s {}", within.as_secs(), told.join(", ")));
-        }
-        waiting = still;
-        tokio::time::sleep(ASK_EVERY).await;
     }
 }
 
-fn connector(ca_file: &Path) -> Result<TlsConnector, String> {
-    let wrong = |error: String| format!("{}: {error}", ca_file.display());
-    let mut roots = RootCertStore::empty();
-    let file = std::fs::read(ca_file).map_err(|error| wrong(error.to_string()))?;
-    for certificate in api_input::pem::certificates(&file).map_err(|problem| wrong(problem.to_string()))? {
-        roots.add(certificate).map_err(|error| wrong(error.to_string()))?;
-    }
-    let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
-        .with_safe_default_protocol_versions()
-        .map_err(|error| error.to_string())?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    Ok(TlsConnector::from(Arc::new(config)))
+/// Writes a region's descriptor through `node`.
+async fn describe(api: &Api, node: &Process, plan: &Plan, region: &Region, number: u32) -> Result<Value, String> {
+    api.get(node.port, "/readyz").await?;
+    let listed = api.get(node.port, "/meshkit/clusters").await?;
+    let present = find(&listed["items"], region);
+    let descriptor = json!({
+        "region": format!("region-{number}"),
+        "priority": 10 * number,
+        "fencing": if plan.witness.is_some() { "LEASE" } else { "MANUAL" },
+        "replicationEndpoints": region.addresses().collect::<Vec<_>>(),
+        "owners": ["dev-admin"],
+        "ifMatch": present.and_then(|present| present["etag"].as_str()).unwrap_or_default(),
+        "reason": REASON,
+    });
+    let path = format!("/meshkit/clusters/{}", region.cluster);
+    api.call(node.port, Method::PUT, &path, Some(&descriptor)).await
 }
 
-/// Asks once; answers the HTTP status.
-async fn ask(tls: &TlsConnector, port: u16) -> std::io::Result<u16> {
-    let stream = TcpStream::connect(("127.0.0.1", port)).await?;
-    let name = ServerName::from(std::net::IpAddr::from(std::net::Ipv4Addr::LOCALHOST));
-    let mut stream = tls.connect(name, stream).await?;
-    let request = format!("GET /readyz HTTP/1.1\r\nhost: 127.0.0.1:{port}\r\nconnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).await?;
-    // `HTTP/1.1 200` is all that matters of the answer.
-    let mut head = [0_u8; 12];
-    stream.read_exact(&mut head).await?;
-    let status = std::str::from_utf8(&head)
-        .ok()
-        .and_then(|head| head.get(9..)?.parse().ok());
-    status.ok_or_else(|| std::io::Error::new(std::io::ErrorKind::InvalidData, "not an HTTP answer"))
+fn find<'v>(clusters: &'v Value, region: &Region) -> Option<&'v Value> {
+    clusters
+        .as_array()?
+        .iter()
+        .find(|cluster| cluster["id"] == region.cluster)
+}
+
+/// Checks one node's replication status. The active cluster judges all passives, and a passive judges itself.
+fn check_status(plan: &Plan, status: &Value) -> Result<(), String> {
+    let viewer = &status["answeredBy"];
+    for region in plan
+        .regions
+        .iter()
+        .skip(1)
+        .filter(|region| *viewer == status["active"] || *viewer == region.cluster)
+    {
+        let cluster = find(&status["clusters"], region).unwrap_or(&Value::Null);
+        if cluster["canTakeOver"] != true {
+            return Err(format!("{} cannot take over: {}", region.cluster, cluster["why"]));
+        }
+    }
+    let note = status["fencingNote"].as_str().unwrap_or_default();
+    if plan.witness.is_some() && (status["fencing"] != "lease" || !note.is_empty()) {
+        return Err(format!("the lease is not in force: {note}"));
+    }
+    Ok(())
 }

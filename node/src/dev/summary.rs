@@ -1,126 +1,19 @@
-//! What is written down about a development mesh: the nodes' configurations, a context for the
-//! CLI, `dev.json` for programs, and a few lines for whoever started it.
+//! The description of a ready development mesh: `dev.json` for programs, and a few lines for the user.
 
-use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 
-use crate::certs::files::{self, Secrecy};
-use crate::config::sections::Member;
-use crate::config::value::{Paths, Tables, quote};
-use crate::config::{Config, print};
-use crate::directory::DataDirectory;
+use crate::certs::files::Secrecy;
 use crate::exit::{Exit, Failure};
 use crate::printing::println;
 
 use super::children::Children;
-use super::credentials::{self, Credentials};
+use super::configs::write;
+use super::credentials::Credentials;
 use super::fleet;
 use super::layout::Layout;
-use super::ports::Ports;
-
-/// One node, before and while it runs.
-#[derive(Clone, Debug)]
-pub struct DevNode {
-    /// Its ports and number.
-    pub ports: Ports,
-    /// Its configuration file.
-    pub config: PathBuf,
-    /// Its data directory.
-    pub data: PathBuf,
-    /// Where its log lines go.
-    pub log: PathBuf,
-}
-
-impl DevNode {
-    /// `host:port` of its API.
-    pub fn api(&self) -> String {
-        format!("127.0.0.1:{}", self.ports.api)
-    }
-
-    /// `host:port` of its Raft listener.
-    pub fn raft(&self) -> String {
-        format!("127.0.0.1:{}", self.ports.raft)
-    }
-}
-
-fn write(path: &Path, text: &str, secrecy: Secrecy) -> Result<(), Failure> {
-    files::replace(path, text.as_bytes(), secrecy).map_err(|error| {
-        Failure::new(
-            Exit::Directory,
-            format!("{}: cannot be written: {error}", path.display()),
-        )
-    })
-}
-
-/// Writes each node's configuration, and makes the first node the founder of the cluster.
-pub fn write_configs(layout: &Layout, mesh: &str, cluster: &str, ports: &[Ports]) -> Result<Vec<DevNode>, Failure> {
-    let nodes: Vec<_> = ports
-        .iter()
-        .map(|&ports| {
-            let directory = layout.node(cluster, ports.node);
-            DevNode {
-                ports,
-                config: directory.join("node.toml"),
-                data: directory.join("data"),
-                log: directory.join("node.log"),
-            }
-        })
-        .collect();
-    let members: Vec<_> = nodes
-        .iter()
-        .map(|node| Member {
-            id: u64::from(node.ports.node),
-            raft: node.raft(),
-            api: node.api(),
-        })
-        .collect();
-    for node in &nodes {
-        let directory = layout.node(cluster, node.ports.node);
-        let mut config = Config::default();
-        config.node.id = u64::from(node.ports.node);
-        config.node.data_dir = node.data.clone();
-        config.mesh.id = mesh.to_owned();
-        config.mesh.cluster = cluster.to_owned();
-        config.mesh.members = Tables(members.clone());
-        config.api.listen = SocketAddr::from((Ipv4Addr::LOCALHOST, node.ports.api));
-        config.raft.listen = SocketAddr::from((Ipv4Addr::LOCALHOST, node.ports.raft));
-        // Several nodes share this machine's disk, and what they keep is not worth reserving much for.
-        config.storage.ballast_bytes = 4 << 20;
-        config.tls.ca_file = layout.file("ca.crt");
-        config.tls.cert_file = directory.join("node.crt");
-        config.tls.key_file = directory.join("node.key");
-        config.auth.key_files = Paths(vec![layout.file("jwt.pub")]);
-        let text = format!(
-            "# Node {} of a development mesh. `meshkit-node --config` with this file starts it by hand.\n\n{}",
-            node.ports.node,
-            print::brief(&config)
-        );
-        write(&node.config, &text, Secrecy::Public)?;
-        if node.ports.node == 1 {
-            DataDirectory::init(&config)?;
-        }
-    }
-    Ok(nodes)
-}
-
-/// Writes the CLI's context file: any node, full rights.
-pub fn write_context(layout: &Layout, nodes: &[DevNode]) -> Result<PathBuf, Failure> {
-    let endpoints: Vec<_> = nodes
-        .iter()
-        .map(|node| quote(&format!("https://{}", node.api())))
-        .collect();
-    let text = format!(
-        "endpoints = [{}]\nca = {}\ntoken_file = {}\n",
-        endpoints.join(", "),
-        quote(&layout.file("ca.crt").to_string_lossy()),
-        quote(&credentials::token_file(layout, "admin").to_string_lossy()),
-    );
-    let path = layout.file("context.toml");
-    write(&path, &text, Secrecy::Public)?;
-    Ok(path)
-}
+use super::plan::{self, Plan, Process, Region};
 
 /// `dev.json`.
 #[derive(Serialize)]
@@ -129,33 +22,50 @@ struct File<'s> {
     ca: &'s Path,
     context: &'s Path,
     tokens: &'s std::collections::BTreeMap<&'static str, String>,
-    clusters: [FileCluster<'s>; 1],
+    clusters: Vec<FileCluster<'s>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    witness: Option<FileWitness>,
 }
 
 #[derive(Serialize)]
 struct FileCluster<'s> {
     id: &'s str,
-    nodes: Vec<FileNode<'s>>,
+    context: &'s Path,
+    nodes: Vec<FileNode>,
 }
 
 #[derive(Serialize)]
-struct FileNode<'s> {
+struct FileNode {
     id: u16,
-    pid: u32,
-    api: String,
     raft: String,
-    config: &'s Path,
-    data: &'s Path,
-    log: &'s Path,
+    #[serde(flatten)]
+    process: FileProcess,
 }
 
-/// What there is to tell about a mesh that is ready.
-#[derive(Debug)]
+#[derive(Serialize)]
+struct FileWitness {
+    address: String,
+    #[serde(flatten)]
+    process: FileProcess,
+}
+
+#[derive(Serialize)]
+struct FileProcess {
+    pid: u32,
+    api: String,
+    config: PathBuf,
+    data: PathBuf,
+    log: PathBuf,
+    /// The program and arguments that start it again.
+    command: Vec<String>,
+}
+
+/// A mesh that is ready.
 pub struct Summary<'s> {
-    /// The mesh.
-    pub mesh: &'s str,
-    /// Its cluster.
-    pub cluster: &'s str,
+    /// Its regions and witness.
+    pub plan: &'s Plan,
+    /// Its processes.
+    pub children: &'s Children,
     /// The CLI's context file.
     pub context: &'s Path,
     /// Certificates and tokens.
@@ -166,25 +76,38 @@ pub struct Summary<'s> {
 
 impl Summary<'_> {
     /// Writes `dev.json`, whole or not at all. It holds tokens: only its owner can read it.
-    pub fn write(&self, layout: &Layout, nodes: &[DevNode], children: &Children) -> Result<(), Failure> {
-        let nodes = nodes.iter().map(|node| FileNode {
-            id: node.ports.node,
-            pid: children.pid(node.ports.node),
-            api: format!("https://{}", node.api()),
-            raft: node.raft(),
-            config: &node.config,
-            data: &node.data,
-            log: &node.log,
+    pub fn write(&self, layout: &Layout) -> Result<(), Failure> {
+        let program = plan::program()?.display().to_string();
+        let describe = |process: &Process| FileProcess {
+            pid: self.children.pid(process),
+            api: format!("https://{}", process.address()),
+            config: process.file("toml"),
+            data: process.data(),
+            log: process.file("log"),
+            command: [vec![program.clone()], process.arguments()].concat(),
+        };
+        let clusters = self.plan.regions.iter().map(|region| {
+            let nodes = region.nodes.iter().map(|node| FileNode {
+                id: node.id,
+                raft: node.raft(),
+                process: describe(&node.process),
+            });
+            FileCluster {
+                id: &region.cluster,
+                context: &region.context,
+                nodes: nodes.collect(),
+            }
         });
         let file = File {
-            mesh: self.mesh,
+            mesh: &self.plan.mesh,
             ca: &self.credentials.ca_file,
             context: self.context,
             tokens: &self.credentials.tokens,
-            clusters: [FileCluster {
-                id: self.cluster,
-                nodes: nodes.collect(),
-            }],
+            clusters: clusters.collect(),
+            witness: self.plan.witness.as_ref().map(|witness| FileWitness {
+                address: witness.address(),
+                process: describe(witness),
+            }),
         };
         let text = serde_json::to_string_pretty(&file)
             .map_err(|error| Failure::new(Exit::Failed, format!("dev.json: {error}")))?;
@@ -192,20 +115,27 @@ impl Summary<'_> {
     }
 
     /// Says what runs and what to do next.
-    pub fn print(&self, nodes: &[DevNode], children: &Children) {
-        println!(
-            "\nMesh {} is ready: {} nodes in cluster {}.\n",
-            self.mesh,
-            nodes.len(),
-            self.cluster
-        );
-        for node in nodes {
-            let pid = children.pid(node.ports.node);
+    pub fn print(&self) {
+        let Plan { mesh, regions, witness } = self.plan;
+        let Some(first) = regions.first() else { return };
+        let (nodes, cluster) = (first.nodes.len(), &first.cluster);
+        match regions.len() {
+            1 => println!("\nMesh {mesh} is ready: {nodes} nodes in cluster {cluster}.\n"),
+            count => println!("\nMesh {mesh} is ready: {count} regions, and {cluster} is active.\n"),
+        }
+        for node in regions.iter().flat_map(|region| &region.nodes) {
+            let (name, pid, address) = (
+                &node.process.name,
+                self.children.pid(&node.process),
+                node.process.address(),
+            );
+            println!("  {name}  pid {pid:<8}  https://{address}  raft {}", node.raft());
+        }
+        if let Some(witness) = witness {
             println!(
-                "  node {}  pid {pid:<8}  https://{}  raft {}",
-                node.ports.node,
-                node.api(),
-                node.raft()
+                "  witness       pid {:<8}  {}",
+                self.children.pid(witness),
+                witness.address()
             );
         }
         if let Some(fleet::Spec { peers, shards, load }) = self.fleet {
@@ -213,10 +143,31 @@ impl Summary<'_> {
             let load = load.map_or_else(String::new, |pattern| format!(", under {pattern} load"));
             println!("  {peers} simulated peers serve the {shards} shards of namespace {namespace}{load}");
         }
-        let last = nodes.last().map_or(0, |node| children.pid(node.ports.node));
         println!("\nIn another terminal:\n");
         println!("  export MESH_CONTEXT={}", self.context.display());
         println!("  mesh status");
+        match regions.get(1) {
+            Some(second) => self.print_failover(first, second),
+            None => self.print_first_steps(first),
+        }
+        println!("\nCtrl-C here stops everything.");
+    }
+
+    fn print_failover(&self, active: &Region, passive: &Region) {
+        let id = &passive.cluster;
+        let pids: Vec<_> = active
+            .processes()
+            .map(|node| self.children.pid(node).to_string())
+            .collect();
+        println!("  mesh replication status");
+        println!("  mesh clusters promote {id} --confirm {id} --reason 'a first failover' --wait");
+        println!("  mesh clusters failback --reason 'and back' --yes --wait");
+        println!("  kill -9 {}     # all of {}", pids.join(" "), active.cluster);
+        println!("  mesh clusters promote {id} --emergency --dry-run");
+    }
+
+    fn print_first_steps(&self, region: &Region) {
+        let last = region.processes().last().map_or(0, |node| self.children.pid(node));
         match self.fleet {
             Some(fleet::Spec { load: Some(_), .. }) => {
                 println!("  mesh presence list");
@@ -235,6 +186,5 @@ impl Summary<'_> {
         }
         println!("  mesh audit list");
         println!("  kill -9 {last}     # any one node may die; nothing that was acknowledged is lost");
-        println!("\nCtrl-C here stops everything.");
     }
 }

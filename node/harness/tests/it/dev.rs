@@ -1,9 +1,12 @@
 //! `meshkit-node dev`, and the harness that stands on it.
 
+use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use node_harness::{DevFile, Mesh, Options, Programs, Running, wait_for, wait_until};
+use node_harness::{DevFile, Mesh, Options, Output, Programs, Running, wait_for, wait_until};
+use rustix::process::Signal;
+use serde_json::Value;
 
 fn leader(mesh: &Mesh) -> Option<u64> {
     let output = mesh.mesh(["status", "-o", "json"]);
@@ -112,4 +115,76 @@ fn the_children_die_with_dev_even_when_it_is_killed() {
     let again = ["dev", "--base-port", "0", "--data-dir", data.to_str().unwrap()];
     let refused = programs.node(again).expect_code(3).unwrap();
     assert!(refused.stderr.contains("--fresh"), "{}", refused.stderr);
+}
+
+/// Starts `dev` with one node in each region, and returns `dev.json` once it is there.
+fn start_regions(programs: &Programs, data: &Path, more: &[&str]) -> (Running, Value) {
+    let mut command = programs.command("meshkit-node");
+    command
+        .args(["dev", "--base-port", "0", "--nodes", "1", "--data-dir"])
+        .arg(data)
+        .args(more);
+    command.stdin(Stdio::null()).stdout(Stdio::null());
+    let dev = Running::start(command).unwrap();
+    let file = wait_for(Duration::from_secs(60), "dev.json", || {
+        std::fs::read(data.join("dev.json")).ok()
+    });
+    (dev, serde_json::from_slice(&file.unwrap()).unwrap())
+}
+
+fn mesh_in(programs: &Programs, cluster: &Value, line: &str) -> Output {
+    let arguments = line
+        .split(' ')
+        .chain(["--context", cluster["context"].as_str().unwrap()]);
+    programs.run("mesh", arguments, &[], Path::new("."))
+}
+
+#[test]
+fn regions_are_ready_under_a_lease_and_restart_with_the_listed_commands() {
+    let (programs, data) = (Programs::find().unwrap(), tempfile::tempdir().unwrap());
+    let (mut dev, file) = start_regions(&programs, data.path(), &["--regions", "2"]);
+    let [first, second] = [0, 1].map(|region| &file["clusters"][region]);
+    let status = mesh_in(&programs, second, "replication status -o json").json().unwrap();
+    assert_eq!(
+        [&status["answeredBy"], &status["active"], &status["fencing"]],
+        ["dev-2", "dev-1", "lease"]
+    );
+    assert_eq!(status["witness"]["address"], file["witness"]["address"]);
+    mesh_in(
+        &programs,
+        first,
+        "clusters promote dev-2 --confirm dev-2 --reason test --wait",
+    )
+    .ok()
+    .unwrap();
+
+    dev.signal(Signal::TERM).unwrap();
+    assert!(dev.wait(Duration::from_secs(30)).unwrap().success());
+    // Without the first region, the second gets its lease only from the witness.
+    let _running = [&second["nodes"][0], &file["witness"]].map(|process| {
+        let words: Vec<String> = serde_json::from_value(process["command"].clone()).unwrap();
+        let mut command = programs.command(&words[0]);
+        command.args(&words[1..]).stderr(Stdio::null());
+        Running::start(command).unwrap()
+    });
+    mesh_in(
+        &programs,
+        second,
+        "peers register p1 --endpoint 127.0.0.1:9001 --request-timeout 30s",
+    )
+    .ok()
+    .unwrap();
+}
+
+#[test]
+fn three_regions_under_manual_fencing_have_no_witness() {
+    let (programs, data) = (Programs::find().unwrap(), tempfile::tempdir().unwrap());
+    let (_dev, file) = start_regions(&programs, data.path(), &["--regions", "3", "--fencing", "manual"]);
+    assert!(file.get("witness").is_none());
+    let status = mesh_in(&programs, &file["clusters"][0], "replication status -o json")
+        .json()
+        .unwrap();
+    assert_eq!(status["fencing"], "manual");
+    let roles = [0, 1, 2].map(|region| &status["clusters"][region]["role"]);
+    assert_eq!(roles, ["active", "passive", "passive"], "{status}");
 }
