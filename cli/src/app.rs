@@ -12,7 +12,7 @@ use api_client::{
 
 use crate::{
     failure::{Detach, DetachNote, Failure},
-    output::{Format, Look, clean},
+    output::{Format, Look, clean, replication::seconds, shell_word},
     streams::Streams,
     values::Freshness,
 };
@@ -33,6 +33,8 @@ pub struct App<'a> {
     pub traceparent: Option<String>,
     /// How fresh what is read has to be, where that was said.
     pub consistency: Option<Freshness>,
+    /// The only cluster that requests may go to.
+    pub in_cluster: Option<String>,
 }
 
 impl<'a> App<'a> {
@@ -47,6 +49,7 @@ impl<'a> App<'a> {
             told: String::new(),
             traceparent: None,
             consistency: None,
+            in_cluster: None,
         }
     }
 
@@ -95,7 +98,51 @@ impl<'a> App<'a> {
             Some(freshness) => builder.consistency(freshness.into()),
             None => builder,
         };
-        Ok(made.insert(builder.build()?).clone())
+        let client = match &self.in_cluster {
+            Some(cluster) => builder.build()?.in_cluster(cluster),
+            None => builder.build()?,
+        };
+        Ok(made.insert(client).clone())
+    }
+
+    /// Returns a note on the age of the data, if a local read was served by a cluster that is not active.
+    pub fn staleness(&mut self) -> Option<String> {
+        let client = self.client.get_mut().unwrap_or_else(PoisonError::into_inner).as_ref()?;
+        let (cluster, age) = client
+            .last_stale_read()
+            .filter(|_| self.consistency == Some(Freshness::Local))?;
+        let age = seconds(age.as_secs_f64());
+        Some(format!(
+            "note: read from {cluster}, which is not active; the data may be {age} old"
+        ))
+    }
+
+    /// Appends the flags that chose the mesh and the caller, so that a printed command works as it is.
+    pub fn with_connection_flags(&self, command: &str) -> String {
+        let path = |path: &Option<std::path::PathBuf>| path.as_ref().map(|path| path.display().to_string());
+        let flags = [
+            ("--context", path(&self.flags.context)),
+            ("--endpoints", self.flags.endpoints.clone()),
+            ("--ca", path(&self.flags.ca)),
+            ("--token-file", path(&self.flags.token_file)),
+            ("--cert", path(&self.flags.cert)),
+            ("--key", path(&self.flags.key)),
+        ];
+        let mut line = clean(command).into_owned();
+        for (flag, value) in flags {
+            if let Some(value) = value.filter(|_| command.starts_with("mesh ")) {
+                line.push_str(&format!(" {flag} {}", shell_word(&value)));
+            }
+        }
+        line
+    }
+
+    /// Prints the command to run next, if there is one and the format is for people.
+    pub fn suggest(&mut self, command: &str) -> io::Result<()> {
+        if command.is_empty() || !self.format().is_table() {
+            return Ok(());
+        }
+        self.line(&format!("Next: {}", self.with_connection_flags(command)))
     }
 
     /// What there is to say to people, and was not said yet, of nodes that were asked over HTTP/2 because HTTP/3 was not

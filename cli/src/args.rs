@@ -16,7 +16,7 @@ use crate::{commands::Command, output::Format, values::Freshness};
     name = "mesh",
     version,
     about = "Operates a MeshKit mesh",
-    long_about = "Operates a MeshKit mesh. Any node will do as an endpoint: mutations find the leader by themselves.",
+    long_about = "Operates a MeshKit mesh. Any node will do as an endpoint: mutations find the active cluster and its leader by themselves.",
     disable_help_subcommand = true,
     arg_required_else_help = true,
     after_long_help = "Exit codes: 0 ok · 1 differs, denied, not found, unhealthy · 2 usage · 3 cannot connect, no leader · \
@@ -43,6 +43,9 @@ pub struct Global {
     /// Nodes to ask, in order: https://HOST:PORT,…
     #[arg(long, global = true, value_name = "LIST")]
     endpoints: Option<String>,
+    /// Send every request to this cluster [default: the active one; for members, leader and alarms, the first endpoint's]
+    #[arg(long, global = true, value_name = "ID", value_parser = crate::values::id)]
+    pub(crate) in_cluster: Option<String>,
     /// The mesh's CA certificate (PEM)
     #[arg(long, global = true, value_name = "FILE", value_parser = crate::values::input_file())]
     ca: Option<PathBuf>,

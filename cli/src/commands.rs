@@ -17,6 +17,7 @@ mod namespaces;
 mod operations;
 mod peers;
 mod presence;
+mod replication;
 mod shards;
 mod status;
 mod support;
@@ -49,9 +50,12 @@ pub enum Command {
     /// Requests that wait for a second person: look, approve, reject
     #[command(subcommand, visible_alias = "approval")]
     Approvals(approvals::Verb),
-    /// One Raft group in one region each, as the operators describe them
+    /// One Raft group in one region each: describe, promote, demote, fail back
     #[command(subcommand, visible_alias = "cluster")]
     Clusters(clusters::Verb),
+    /// Replication between clusters: roles, lag, cut tails, seeding
+    #[command(subcommand)]
+    Replication(replication::Verb),
     /// Settings of the mesh: limits, retention, policies
     #[command(subcommand)]
     Config(config::Verb),
@@ -108,6 +112,7 @@ pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Failure> {
         Command::Operations(verb) => operations::run(app, verb).await,
         Command::Approvals(verb) => approvals::run(app, verb).await,
         Command::Clusters(verb) => clusters::run(app, verb).await,
+        Command::Replication(verb) => replication::run(app, verb).await,
         Command::Config(verb) => config::run(app, verb).await,
         Command::History(verb) => history::run(app, verb).await,
         Command::Audit(verb) => audit::run(app, verb).await,

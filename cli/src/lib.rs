@@ -120,6 +120,7 @@ async fn answer(cli: Cli, environment: Environment, streams: &mut Streams, trace
     let mut app = app::App::new(streams, format, cli.global.flags(), environment);
     app.traceparent = traceparent;
     app.consistency = consistency;
+    app.in_cluster = cli.global.in_cluster;
     let detach = app.detach_note();
     let result = tokio::select! {
         // First, so that Ctrl-C is heard before the command asks or sends anything: unheard it just kills.
@@ -136,8 +137,11 @@ async fn answer(cli: Cli, environment: Environment, streams: &mut Streams, trace
         Err(Failure::Problem(error)) => preview::refused(&mut app, &error).and(Err(Failure::Problem(error))),
         other => other,
     };
-    let note = app.downgrades();
+    let (note, staleness) = (app.downgrades(), app.staleness());
     let result = result.and_then(|()| Ok(streams.flush()?));
+    if let Some(staleness) = staleness.filter(|_| !json) {
+        streams.note(&output::clean(&staleness));
+    }
     if let Some(note) = note.filter(|_| streams.err_is_terminal) {
         streams.note(&output::clean(&note));
     }

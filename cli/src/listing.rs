@@ -6,11 +6,11 @@ use api_client::Answer;
 use clap::Args;
 use prost::{Message, Name};
 use proto::v1::{
-    Approval, AuditCheckpoint, AuditRecord, Cluster, ConfigVersion, ListApprovalsResponse,
-    ListAuditCheckpointsResponse, ListAuditRecordsResponse, ListClustersResponse, ListConfigVersionsResponse,
-    ListNamespacesResponse, ListOperationsResponse, ListPeersResponse, ListPresenceResponse,
-    ListRebalancePlansResponse, ListShardHistoryResponse, ListShardsResponse, Namespace, Operation, Peer, Presence,
-    RebalancePlan, Shard, list_shard_history_response,
+    Approval, AuditCheckpoint, AuditRecord, Cluster, ClusterTrailEntry, ConfigVersion, ListApprovalsResponse,
+    ListAuditCheckpointsResponse, ListAuditRecordsResponse, ListClusterTrailResponse, ListClustersResponse,
+    ListConfigVersionsResponse, ListNamespacesResponse, ListOperationsResponse, ListPeersResponse,
+    ListPresenceResponse, ListRebalancePlansResponse, ListShardHistoryResponse, ListShardsResponse, ListTailResponse,
+    Namespace, Operation, Peer, Presence, RebalancePlan, Shard, TailEntry, list_shard_history_response,
 };
 
 use crate::{
@@ -85,16 +85,18 @@ listing!(
     ListShardsResponse: Shard,
     ListShardHistoryResponse: list_shard_history_response::Entry,
     ListRebalancePlansResponse: RebalancePlan,
+    ListTailResponse: TailEntry,
+    ListClusterTrailResponse: ClusterTrailEntry,
     ListPresenceResponse: Presence
 );
 
 /// Cursors that were followed. A node that gives one of them again would be asked for ever.
 #[derive(Debug, Default)]
-struct Followed(BTreeSet<String>);
+pub struct Followed(BTreeSet<String>);
 
 impl Followed {
     /// The cursor of the next page; none after the last.
-    fn next<L: Listing>(&mut self, page: &L) -> Result<Option<String>, Failure> {
+    pub fn next<L: Listing>(&mut self, page: &L) -> Result<Option<String>, Failure> {
         let cursor = page.next_cursor();
         if cursor.is_empty() {
             return Ok(None);

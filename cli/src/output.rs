@@ -17,6 +17,7 @@ pub mod operations;
 pub mod peers;
 pub mod presence;
 pub mod rebalance;
+pub mod replication;
 pub mod shards;
 pub mod status;
 pub mod style;

@@ -89,7 +89,8 @@ pub async fn until_ended(
     }
 }
 
-fn timed_out(id: &str, limit: Duration, operation: Option<&Operation>) -> Failure {
+/// Returns the failure for an operation that is still running after `limit`.
+pub fn timed_out(id: &str, limit: Duration, operation: Option<&Operation>) -> Failure {
     let waited = api_client::duration::format(limit);
     let detail = match operation {
         Some(operation) if !operation.detail.is_empty() => format!(": {}", operation.detail),

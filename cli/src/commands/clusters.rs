@@ -2,7 +2,10 @@
 
 mod apply;
 mod demote;
+mod failback;
+mod failover;
 mod get;
+mod hand_over;
 mod list;
 mod promote;
 
@@ -19,10 +22,12 @@ pub enum Verb {
     Get(get::Args),
     /// Write a cluster's descriptor, whole, from flags or a file
     Apply(apply::Args),
-    /// Make a passive cluster the active one (asks for its name)
+    /// Make a passive cluster the active one, by a planned or an emergency failover (needs --confirm)
     Promote(promote::Args),
-    /// Make the active cluster a passive one (asks for its name)
+    /// Fail over to the ready passive cluster with the lowest priority number (needs --confirm)
     Demote(demote::Args),
+    /// Fail over to the cluster that was active before
+    Failback(failback::Args),
 }
 
 /// Runs one verb.
@@ -33,5 +38,6 @@ pub async fn run(app: &mut App<'_>, verb: Verb) -> Result<(), Failure> {
         Verb::Apply(args) => apply::run(app, args).await,
         Verb::Promote(args) => promote::run(app, args).await,
         Verb::Demote(args) => demote::run(app, args).await,
+        Verb::Failback(args) => failback::run(app, args).await,
     }
 }

@@ -38,6 +38,12 @@ fn show(app: &mut App<'_>, status: &Status) -> Result<(), Failure> {
             "`mesh status` shows the nodes and how they are",
         ));
     };
+    // Only a mesh of several clusters reports a role.
+    let cluster = if status.role.is_empty() {
+        String::new()
+    } else {
+        format!(" of cluster {}", status.cluster)
+    };
     let look = app.look();
     let text = match app.format() {
         Format::Json => json::pretty(status)?,
@@ -46,7 +52,7 @@ fn show(app: &mut App<'_>, status: &Status) -> Result<(), Failure> {
         Format::Name => format!("node/{}\n", leader.id),
         Format::Table | Format::Wide => table::details(
             &[
-                ("leader", format!("node {}", leader.id).into()),
+                ("leader", format!("node {}{cluster}", leader.id).into()),
                 ("api", table::Text::new(&clean(&leader.api))),
                 ("term", status.term.into()),
                 ("answered by", format!("node {}", status.answered_by).into()),

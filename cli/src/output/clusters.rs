@@ -95,6 +95,8 @@ impl Show for Cluster {
             ("priority", self.priority.into()),
             ("fencing", Text::from(word(self.fencing().as_str_name()))),
             ("replication", Text::new(&self.replication_endpoints.join(", "))),
+            ("api", Text::new(&self.api_endpoints.join(", "))),
+            ("failover", Text::new(&self.operation)),
             ("owners", Text::new(&list(&self.owners, ", "))),
             ("annotations", Text::new(&pairs(&self.annotations))),
             ("ticket", Text::new(&self.ticket)),

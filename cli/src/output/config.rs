@@ -14,10 +14,14 @@ use super::{
 };
 use crate::{failure::Failure, mutation::Subject};
 
+/// The unit of a setting whose value is its text.
+const ADDRESS: &str = "address";
+
 /// Returns a value as `mesh config set` takes it: `15m`, `20%`, `0.5%`.
 fn value(value: u64, unit: &str) -> String {
     match (unit, value) {
         ("ms", 1..) => api_client::duration::format(Duration::from_millis(value)),
+        (ADDRESS, _) => String::new(),
         ("percent", _) => format!("{value}%"),
         ("permille", _) => format!("{}.{}%", value / 10, value % 10),
         _ => value.to_string(),
@@ -35,6 +39,7 @@ pub fn in_words(setting: &Setting) -> String {
 /// A setting's value as people write it: the word of a choice, a duration where it is one.
 pub fn shown(setting: &Setting) -> String {
     match setting.choice.as_str() {
+        "" if setting.unit == ADDRESS => clean(&setting.text).into_owned(),
         "" => value(setting.value, &setting.unit),
         word => word.to_owned(),
     }
@@ -109,7 +114,7 @@ impl Subject for Config {
         );
         let differences = after.iter().filter_map(|after| {
             let before = before.iter().find(|before| before.name == after.name);
-            let differs = before.is_none_or(|before| before.value != after.value);
+            let differs = before.is_none_or(|before| shown(before) != shown(after));
             differs.then(|| Difference {
                 field: after.name.clone(),
                 before: before.map(shown),

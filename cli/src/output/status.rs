@@ -165,6 +165,14 @@ fn since(time: Option<&prost_types::Timestamp>, look: Look) -> Text {
     text.into()
 }
 
+fn cluster_role(status: &Status) -> Text {
+    let (role, active) = (&status.role, &status.active_cluster);
+    if active.is_empty() || *active == status.cluster {
+        return super::replication::role(role);
+    }
+    Text::from(format!("{role}; {active} is active")).styled(style::YELLOW)
+}
+
 fn summary(status: &Status, over: &str, look: Look) -> Vec<(&'static str, Text)> {
     let leader = match &status.leader {
         Some(leader) if leader.api.is_empty() => format!("node {}, term {}", leader.id, status.term).into(),
@@ -200,6 +208,9 @@ fn summary(status: &Status, over: &str, look: Look) -> Vec<(&'static str, Text)>
     ];
     if let Some(shards) = shards(status) {
         lines.insert(4, ("shards", shards));
+    }
+    if !status.role.is_empty() {
+        lines.insert(0, ("role", cluster_role(status)));
     }
     if look.wide {
         lines.push(("asked over", Text::new(over)));

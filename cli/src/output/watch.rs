@@ -171,6 +171,7 @@ pub fn name_of(record: &Record) -> String {
         Record::Shard(shard) => format!("shard/{}/{}", shard.namespace, shard.shard),
         Record::RebalancePlan(plan) => plan.name(),
         Record::Rebalancer(_) => controller::NAME.to_owned(),
+        Record::Topology(_) => "topology/mesh".to_owned(),
     }
 }
 
@@ -193,7 +194,7 @@ fn what(before: Option<&Record>, after: Option<&Record>, look: Look) -> Result<S
         (Some(Record::Config(before)), Some(Record::Config(after))) => {
             let changed = after.items.iter().filter_map(|after| {
                 let before = before.items.iter().find(|before| before.name == after.name)?;
-                (before.value != after.value)
+                (config::shown(before) != config::shown(after))
                     .then(|| format!("{} {} -> {}", after.name, config::shown(before), config::shown(after)))
             });
             Ok(changed.collect::<Vec<_>>().join(", "))
@@ -225,6 +226,7 @@ fn standing(record: &Record, look: Look) -> String {
         Record::Approval(approval) => approval.status().as_str_name(),
         Record::Namespace(namespace) => namespace.phase().as_str_name(),
         Record::Shard(shard) => return shards::standing(shard),
+        Record::Topology(topology) => return super::replication::topology(topology),
         Record::Config(config) => return format!("version {}", config.version),
         Record::RebalancePlan(plan) => return rebalance::progress::summary(plan, look),
         Record::Rebalancer(rebalancer) => return events::controller_changes(None, rebalancer, look).join("; "),

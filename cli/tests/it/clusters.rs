@@ -17,6 +17,8 @@ use crate::{
 fn cluster(id: &str, state: cluster::State) -> Cluster {
     let like = &records::peers()[0];
     Cluster {
+        api_endpoints: Vec::new(),
+        operation: String::new(),
         id: id.into(),
         region: "eu-west".into(),
         state: state.into(),

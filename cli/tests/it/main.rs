@@ -10,11 +10,14 @@ mod clusters;
 mod drains;
 #[path = "../../../api/client/tests/it/fake.rs"]
 mod fake;
+#[path = "../../../api/client/tests/it/fake_regions.rs"]
+mod fake_regions;
 mod flows;
 mod golden;
 mod members;
 mod rebalance;
 mod records;
+mod regions;
 mod shards;
 mod terminal;
 mod trail;

@@ -181,6 +181,8 @@ pub fn status() -> Status {
         rebuild: None,
     };
     Status {
+        role: String::new(),
+        active_cluster: String::new(),
         mesh: "demo".into(),
         cluster: "dev-1".into(),
         answered_by: 2,

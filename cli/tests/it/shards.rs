@@ -904,6 +904,7 @@ fn hints_name_commands_that_exist() {
     let mut tried = 0;
     for quoted in words.split('`').filter(|quoted| quoted.starts_with("mesh ")) {
         let line = quoted
+            .replace("\\\n", "")
             .replace("{kind}s", "peers")
             .replace("SELECTOR", "a=b")
             .replace("{shard}", "orders/1");

@@ -70,7 +70,7 @@ pub(super) fn state(text: &str) -> Result<State, String> {
     }
 }
 
-fn fencing(text: &str) -> Result<Fencing, String> {
+pub(super) fn fencing(text: &str) -> Result<Fencing, String> {
     match Fencing::from_str_name(&text.to_ascii_uppercase()) {
         Some(fencing) if fencing != Fencing::Unspecified => Ok(fencing),
         _ => Err("write manual or lease".to_owned()),
@@ -173,6 +173,7 @@ mod tests {
     #[test]
     fn toml_and_json_say_the_same() {
         let json = r#"{"id": "eu", "owners": ["sre"], "fencing": "LEASE", "etag": "e1", "version": 3,
+            "apiEndpoints": ["https://eu:7401"], "operation": "op-1", "readiness": "READY",
             "annotations": {"a": "b"}, "createdAt": "2026-01-01T00:00:00Z"}"#;
         let toml = "id = \"eu\"\nowners = [\"sre\"]\nfencing = \"LEASE\"\netag = \"e1\"\n[annotations]\na = \"b\"\n";
         let (request, etag) = written(json, None).unwrap();

@@ -1,35 +1,25 @@
 //! `mesh clusters demote`
 
-use proto::v1::{DemoteClusterRequest, GetClusterRequest};
+use api_client::methods::DemoteCluster;
+use proto::v1::DemoteClusterRequest;
 
-use crate::{
-    app::App,
-    failure::Failure,
-    mutation::{self, Effect, MutationArgs},
-};
+use super::failover::{self, FailoverArgs, Kind};
+use crate::{app::App, failure::Failure};
 
-/// Which cluster.
+/// The cluster that hands over.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The cluster's id
     id: String,
-    /// The cluster's id once more: this is hard to take back
-    #[arg(long, value_name = "ID", default_value = "", hide_default_value = true)]
-    confirm: String,
     #[command(flatten)]
-    mutation: MutationArgs,
+    failover: FailoverArgs,
 }
 
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
-    let client = app.client()?;
-    let mut request = DemoteClusterRequest {
-        id: args.id.clone(),
-        confirm: args.confirm,
+    let request = DemoteClusterRequest {
+        id: args.id,
+        confirm: args.failover.confirm.clone(),
         ..DemoteClusterRequest::default()
     };
-    args.mutation.apply(&mut request);
-    let now = || client.get_cluster(GetClusterRequest { id: args.id.clone() });
-    let call = || client.demote_cluster(request.clone());
-    mutation::record(app, &args.mutation, Effect::Changed("demoted"), now, call).await?;
-    Ok(())
+    failover::run::<DemoteCluster>(app, Kind::Demote, request, &args.failover).await
 }

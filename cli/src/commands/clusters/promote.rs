@@ -1,35 +1,56 @@
 //! `mesh clusters promote`
 
-use proto::v1::{GetClusterRequest, PromoteClusterRequest};
+use api_client::methods::PromoteCluster;
+use proto::v1::{PromoteClusterRequest, cluster::Fencing};
 
-use crate::{
-    app::App,
-    failure::Failure,
-    mutation::{self, Effect, MutationArgs},
+use super::{
+    failover::{self, FailoverArgs, Kind},
+    hand_over,
 };
+use crate::{app::App, failure::Failure};
 
-/// Which cluster.
+/// The cluster that takes over, and the terms.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The cluster's id
     id: String,
-    /// The cluster's id once more: this is hard to take back
-    #[arg(long, value_name = "ID", default_value = "", hide_default_value = true)]
-    confirm: String,
+    /// Take over without the active cluster, which is down or cut off. See the loss first, with --dry-run
+    #[arg(long)]
+    emergency: bool,
+    /// With --emergency: accept that writes which were not replicated are cut off
+    #[arg(long, requires = "emergency")]
+    allow_data_loss: bool,
+    /// With --emergency: `manual` overrides the lease, and you vouch that the old active cluster is stopped [default: the
+    /// fencing in force]
+    #[arg(long, value_name = "HOW", value_parser = super::apply::fencing, requires = "emergency")]
+    fencing: Option<Fencing>,
     #[command(flatten)]
-    mutation: MutationArgs,
+    failover: FailoverArgs,
 }
 
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
-    let client = app.client()?;
-    let mut request = PromoteClusterRequest {
-        id: args.id.clone(),
-        confirm: args.confirm,
+    let FailoverArgs { confirm, mutation, .. } = &args.failover;
+    if !args.emergency && !mutation.dry_run && *confirm == args.id {
+        // Repeating the command completes a failover that is stuck after its commit point.
+        let carried = hand_over::carry(&app.client()?, mutation, |running| running.to == args.id).await?;
+        if let Some(running) = carried {
+            app.remark(&hand_over::delivered(&running));
+            return failover::finish(app, &args.id, &running.operation, &args.failover).await;
+        }
+    }
+    let is_manual = args.fencing == Some(Fencing::Manual);
+    let kind = if args.emergency {
+        Kind::Emergency { is_manual }
+    } else {
+        Kind::Promote
+    };
+    let request = PromoteClusterRequest {
+        id: args.id,
+        emergency: args.emergency,
+        allow_data_loss: args.allow_data_loss,
+        fencing: args.fencing.unwrap_or_default().into(),
+        confirm: confirm.clone(),
         ..PromoteClusterRequest::default()
     };
-    args.mutation.apply(&mut request);
-    let now = || client.get_cluster(GetClusterRequest { id: args.id.clone() });
-    let call = || client.promote_cluster(request.clone());
-    mutation::record(app, &args.mutation, Effect::Changed("promoted"), now, call).await?;
-    Ok(())
+    failover::run::<PromoteCluster>(app, kind, request, &args.failover).await
 }

@@ -15,7 +15,7 @@ use crate::{
 /// What to set and what to return to its default. Settings that are not named stay.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// A whole number, a duration such as 15m or 1h30m, a percentage such as 20% or 0.5%, or a word such as admin or auto:
+    /// A whole number, a duration such as 15m or 1h30m, a percentage such as 20% or 0.5%, HOST:PORT, or a word such as admin or auto:
     /// whichever the setting takes. A duration without a unit is in milliseconds
     #[arg(value_name = "NAME=VALUE", value_parser = pair, required_unless_present = "reset")]
     settings: Vec<(String, String)>,

@@ -160,7 +160,8 @@ fn shard_of(message: WatchMessage) -> Option<Shard> {
         | Record::Approval(_)
         | Record::Namespace(_)
         | Record::RebalancePlan(_)
-        | Record::Rebalancer(_) => None,
+        | Record::Rebalancer(_)
+        | Record::Topology(_) => None,
     })
 }
 

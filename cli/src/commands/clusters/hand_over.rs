@@ -1,0 +1,47 @@
+//! Carries a committed hand-over to the new active cluster, if the link between the two is down.
+
+use std::time::Duration;
+
+use api_client::Client;
+use proto::v1::{DeliverHandOverRequest, Failover, GetHandOverRequest, GetReplicationRequest};
+
+use crate::mutation::MutationArgs;
+
+/// The time limit of the look for a running failover. It delays the report of an unreachable mesh.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Delivers the hand-over of the running failover, if `is_meant` selects it. Returns that failover if it was delivered.
+pub(super) async fn carry(
+    client: &Client,
+    args: &MutationArgs,
+    is_meant: impl Fn(&Failover) -> bool,
+) -> api_client::Result<Option<Failover>> {
+    let status = tokio::time::timeout(STATUS_TIMEOUT, client.get_replication(GetReplicationRequest {})).await;
+    let running = status.ok().and_then(|status| status.ok()?.message.failover);
+    // A cluster that lacks the hand-over still reports the step `frozen`.
+    let Some(failover) = running.filter(|failover| failover.step != "preflight" && is_meant(failover)) else {
+        return Ok(None);
+    };
+    let hand_over = match client
+        .in_cluster(&failover.from)
+        .get_hand_over(GetHandOverRequest {})
+        .await
+    {
+        Ok(answer) => answer.message,
+        Err(error) if error.code() == "not_found" => return Ok(None),
+        Err(error) => return Err(error),
+    };
+    let request = DeliverHandOverRequest {
+        signed: hand_over.signed,
+        reason: args.reason.clone(),
+        ticket: args.ticket.clone(),
+        ..DeliverHandOverRequest::default()
+    };
+    client.in_cluster(&failover.to).deliver_hand_over(request).await?;
+    Ok(Some(failover))
+}
+
+/// Returns the note for a hand-over that was delivered.
+pub(super) fn delivered(failover: &Failover) -> String {
+    format!("carried the hand-over from {} to {}", failover.from, failover.to)
+}

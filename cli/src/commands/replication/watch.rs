@@ -1,0 +1,91 @@
+//! `mesh replication watch`
+
+use std::time::Duration;
+
+use proto::v1::{GetReplicationRequest, ReplicationStatus};
+
+use super::status;
+use crate::{
+    app::App,
+    failure::Failure,
+    output::{Format, json},
+};
+
+const INTERVAL_MIN: Duration = Duration::from_millis(100);
+
+/// The pace and length of the watch.
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// Time between two requests; at least 100ms
+    #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = interval, allow_hyphen_values = true)]
+    interval: Duration,
+    /// Stop watching after this long
+    #[arg(long = "for", value_name = "DURATION", value_parser = crate::values::duration, allow_hyphen_values = true)]
+    limit: Option<Duration>,
+}
+
+fn interval(text: &str) -> Result<Duration, String> {
+    let interval = crate::values::duration(text)?;
+    (interval >= INTERVAL_MIN)
+        .then_some(interval)
+        .ok_or_else(|| "give at least 100ms".to_owned())
+}
+
+/// Polls the status. After the first response an outage does not end the watch.
+pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
+    let client = app.client()?;
+    let first = client.get_replication(GetReplicationRequest {}).await?.message;
+    show(app, &first)?;
+    let mut shown = Some(without_clocks(first));
+    let polling = async {
+        loop {
+            tokio::time::sleep(args.interval).await;
+            match client.get_replication(GetReplicationRequest {}).await {
+                Ok(answer) => {
+                    let latest = Some(without_clocks(answer.message.clone()));
+                    if latest != shown {
+                        show(app, &answer.message)?;
+                        shown = latest;
+                    }
+                }
+                Err(error) if !error.retryable() => return Err(error.into()),
+                Err(error) => {
+                    if shown.take().is_some() {
+                        app.remark(&format!("cannot read the status, retrying: {}", error.detail()));
+                    }
+                }
+            }
+        }
+    };
+    match args.limit {
+        Some(limit) => tokio::time::timeout(limit, polling).await.unwrap_or(Ok(())),
+        None => polling.await,
+    }
+}
+
+/// Clears the times that advance while nothing happens.
+fn without_clocks(mut status: ReplicationStatus) -> ReplicationStatus {
+    status
+        .clusters
+        .iter_mut()
+        .for_each(|cluster| cluster.last_contact = None);
+    status
+        .witness
+        .iter_mut()
+        .for_each(|witness| witness.last_contact = None);
+    status
+}
+
+fn show(app: &mut App<'_>, latest: &ReplicationStatus) -> Result<(), Failure> {
+    match app.format() {
+        Format::Json | Format::Jsonl => app.text(&json::line(latest)?)?,
+        Format::Yaml => app.text(&format!("---\n{}", json::yaml(latest)?))?,
+        Format::Name => status::show(app, latest)?,
+        Format::Table | Format::Wide => {
+            app.streams.now = jiff::Timestamp::now();
+            app.line(&format!("--- {}", app.streams.now.strftime("%H:%M:%SZ")))?;
+            status::show(app, latest)?;
+        }
+    }
+    Ok(app.streams.flush()?)
+}

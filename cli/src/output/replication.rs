@@ -1,0 +1,169 @@
+//! The replication screen: each cluster's role and lag.
+
+pub mod failover;
+pub mod tails;
+
+use proto::v1::{ReplicationStatus, replication_status::Cluster};
+
+use super::{
+    Look, clean, count, style,
+    table::{self, Text},
+    time,
+};
+
+/// Lays out a status, without the next command.
+pub fn screen(status: &ReplicationStatus, look: Look) -> String {
+    let role = find(status, &status.answered_by).map_or("unknown", |own| &own.role);
+    let title = format!(
+        "mesh {}, epoch {} · answered by {}, which is {role}",
+        status.mesh, status.epoch, status.answered_by
+    );
+    let mut header = vec!["cluster", "role", "revision", "behind", "can take over"];
+    if look.wide {
+        header.extend(["region", "link", "transport", "last contact", "endpoints"]);
+    }
+    let mut clusters: Vec<&Cluster> = status.clusters.iter().collect();
+    clusters.sort_by_key(|cluster| cluster.id != status.active);
+    let rows = clusters.into_iter().map(|cluster| row(status, cluster, look));
+    let mut text = format!("{}\n{}", clean(&title), table::rows(&header, rows, look.colour));
+    for note in notes(status, look) {
+        text.push_str(&format!("{}\n", clean(&note)));
+    }
+    text
+}
+
+/// Summarises the topology record, for a watch.
+pub fn topology(topology: &proto::v1::Topology) -> String {
+    let clusters = count(topology.clusters.len() as u64, "cluster");
+    match &topology.failover {
+        Some(failover) => format!(
+            "{clusters}, failover from {} to {}: {}",
+            failover.from, failover.to, failover.step
+        ),
+        None => format!("{clusters}, {}", count(topology.voters.len() as u64, "lease voter")),
+    }
+}
+
+/// Colours a cluster's role.
+pub fn role(role: &str) -> Text {
+    match role {
+        "active" => Text::new(role).styled(style::GREEN),
+        "passive" => Text::new(role),
+        _ => Text::new(role).styled(style::YELLOW),
+    }
+}
+
+/// Formats seconds: `0 s`, `0.25 s`, `41 s`.
+pub fn seconds(seconds: f64) -> String {
+    let scale = if seconds < 10.0 { 100.0 } else { 1.0 };
+    format!("{} s", (seconds * scale).round() / scale)
+}
+
+fn find<'a>(status: &'a ReplicationStatus, id: &str) -> Option<&'a Cluster> {
+    status.clusters.iter().find(|cluster| cluster.id == id)
+}
+
+fn last_contact(cluster: &Cluster) -> Option<&prost_types::Timestamp> {
+    cluster.last_contact.as_ref().filter(|time| time.seconds > 0)
+}
+
+fn row(status: &ReplicationStatus, cluster: &Cluster, look: Look) -> Vec<Text> {
+    let is_active = cluster.id == status.active;
+    let is_cut_off = find(status, &status.answered_by).is_some_and(|own| own.lag_is_bound);
+    let may_have_more = cluster.id != status.answered_by && (cluster.lag_is_bound || is_active && is_cut_off);
+    let mut row = vec![
+        Text::new(&cluster.id),
+        role(&cluster.role),
+        format!("{}{}", if may_have_more { "≥ " } else { "" }, cluster.revision).into(),
+        if is_active {
+            Text::new("–")
+        } else {
+            behind(status, cluster, look)
+        },
+        if is_active {
+            Text::new(&cluster.why)
+        } else {
+            can_take_over(cluster)
+        },
+    ];
+    if look.wide {
+        row.extend([
+            Text::new(&cluster.region),
+            Text::new(&cluster.link),
+            Text::new(&cluster.transport),
+            time::rfc3339(last_contact(cluster)).into(),
+            Text::new(&cluster.endpoints.join(",")),
+        ]);
+    }
+    row
+}
+
+fn behind(status: &ReplicationStatus, cluster: &Cluster, look: Look) -> Text {
+    let lag = match cluster.lag_revisions {
+        0 => seconds(cluster.lag_seconds),
+        revisions => format!("{} ({})", seconds(cluster.lag_seconds), count(revisions, "revision")),
+    };
+    if !cluster.lag_is_bound {
+        return lag.into();
+    }
+    let bound = if status.answered_by == status.active {
+        "at most"
+    } else {
+        "at least"
+    };
+    // A cluster's own lag has been unknown since it last heard from the active one.
+    let silent = if cluster.id == status.answered_by {
+        find(status, &status.active)
+    } else {
+        Some(cluster)
+    };
+    let text = match silent.and_then(last_contact) {
+        None => "unknown, no contact yet".to_owned(),
+        since => format!("{bound} {lag}, unknown since {}", time::clock(since, look.now)),
+    };
+    Text::from(text).styled(style::YELLOW)
+}
+
+fn can_take_over(cluster: &Cluster) -> Text {
+    let (verdict, colour) = if cluster.can_take_over {
+        ("yes", style::GREEN)
+    } else {
+        ("no", style::YELLOW)
+    };
+    let text = match cluster.why.as_str() {
+        "" => verdict.to_owned(),
+        why if why.split([',', ':']).next() == Some(verdict) => why.to_owned(),
+        why => format!("{verdict}, {why}"),
+    };
+    Text::from(text).styled(colour)
+}
+
+/// Returns the lines below the table. Healthy fencing is shown only in the wide format.
+fn notes(status: &ReplicationStatus, look: Look) -> Vec<String> {
+    let with_reason = |line: String, why: &str| match why {
+        "" => look.wide.then_some(line),
+        why => Some(format!("{line} ({why})")),
+    };
+    let mut notes = Vec::from_iter(with_reason(
+        format!("Fencing: {}", status.fencing),
+        &status.fencing_note,
+    ));
+    if let Some(witness) = &status.witness {
+        notes.extend(with_reason(format!("Witness: {}", witness.address), &witness.why));
+    }
+    if let Some(failover) = &status.failover {
+        notes.push(format!(
+            "Failover: {} to {}, {} since {} (operation {})",
+            failover.from,
+            failover.to,
+            failover.step.replace('_', " "),
+            time::clock(failover.since.as_ref(), look.now),
+            failover.operation
+        ));
+    }
+    for cluster in status.clusters.iter().filter(|cluster| cluster.tails > 0) {
+        let tails = count(cluster.tails.into(), "cut tail");
+        notes.push(format!("{} keeps {tails}: see `mesh replication tail`", cluster.id));
+    }
+    notes
+}

@@ -1,0 +1,45 @@
+//! The findings of a failover's dry run.
+
+use proto::v1::{
+    Preview,
+    preview::{Check, check::Verdict},
+};
+
+use crate::output::{clean, style};
+
+/// Lays out the checks, the loss and the notes, each behind its label.
+pub fn findings(preview: &Preview, colour: bool) -> String {
+    let line =
+        |label: &str, paint, text: &str| format!("{}  {text}\n", style::paint(colour, paint, &format!("{label:<4}")));
+    let mut out = String::new();
+    for check in &preview.checks {
+        let (label, paint) = match check.verdict() {
+            Verdict::Passed => ("ok", style::GREEN),
+            Verdict::Failed => ("FAIL", style::RED),
+            Verdict::NotMade | Verdict::Unspecified => ("skip", style::YELLOW),
+        };
+        out.push_str(&line(label, paint, &clean(&describe(check))));
+    }
+    if let Some(loss) = &preview.loss {
+        out.push_str(&line("LOSS", style::RED, &clean(loss).replace(". ", ".\n      ")));
+    }
+    for note in &preview.notes {
+        out.push_str(&line("note", style::CYAN, &clean(note)));
+    }
+    if !preview.needs_approval.is_empty() {
+        let note = format!("it needs approval: {}", preview.needs_approval.replace('_', " "));
+        out.push_str(&line("note", style::CYAN, &clean(&note)));
+    }
+    out
+}
+
+fn describe(check: &Check) -> String {
+    let rule = &check.rule;
+    match (check.measured.as_str(), check.limit.as_str(), check.detail.as_str()) {
+        ("", _, "") => rule.clone(),
+        (measured, "", "") => format!("{rule}: {measured}"),
+        (measured, limit, "") => format!("{rule}: {measured}, limit {limit}"),
+        (_, _, detail) if check.verdict() == Verdict::Passed => detail.to_owned(),
+        (_, _, detail) => format!("{rule}: {detail}"),
+    }
+}
