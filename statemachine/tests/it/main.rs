@@ -19,6 +19,7 @@ mod plans;
 mod presence;
 mod properties;
 mod protection;
+mod regions;
 mod rejection_samples;
 mod reshape;
 mod room;

@@ -15,7 +15,7 @@ use crate::plans::generator::{self, PlanStep};
 use crate::world::{World, key, peer_id, register};
 
 #[derive(Debug, Clone)]
-enum Step {
+pub enum Step {
     Register(u8),
     Deregister(u8),
     Cordon(u8),
@@ -101,7 +101,7 @@ fn history_step() -> impl Strategy<Value = Step> {
     ]
 }
 
-fn step() -> impl Strategy<Value = (Step, Option<u8>)> {
+pub fn step() -> impl Strategy<Value = (Step, Option<u8>)> {
     let peer = 0_u8..4;
     let step = prop_oneof![
         2 => peer.clone().prop_map(Step::Register),
@@ -189,7 +189,7 @@ fn decide(world: &World, agrees: bool) -> Option<Command> {
     })
 }
 
-fn command(step: &Step, world: &World) -> Option<Command> {
+pub fn command(step: &Step, world: &World) -> Option<Command> {
     let state = &world.state;
     let running = state.mesh.running().next();
     Some(match step {

@@ -1,8 +1,8 @@
 //! Samples of every rejection. The tests of `api/server` include this file too.
 
 use statemachine::{
-    ApprovalId, ClusterId, Epoch, Etag, NamespaceId, OperationId, PeerId, PlanId, Position, Rejection, Revision,
-    TimelineId,
+    ApprovalId, ClusterId, Epoch, Etag, Inactivity, NamespaceId, OperationId, PeerId, PlanId, Position, Rejection,
+    Revision, TimelineId,
     record::{
         ApprovalState, Approvers, ClusterPhase, FencingToken, MoveStep, NamespacePhase, OperationState, PlanState,
         PlanVerb, Scope, ShardId, ShardStatus, Staleness,
@@ -16,6 +16,7 @@ pub fn all() -> Vec<Rejection> {
         revision: Revision(3),
     };
     let mut all = released();
+    all.extend(of_regions(&OperationId::at(position)));
     all.extend([
         Rejection::ClusterTransition {
             cluster: ClusterId::new("c1").unwrap(),
@@ -281,4 +282,75 @@ pub fn released() -> Vec<Rejection> {
         all.push(Rejection::MoveOver { shard, begun, step });
     }
     all
+}
+
+fn of_regions(operation: &OperationId) -> Vec<Rejection> {
+    let (east, west) = (|| ClusterId::new("east").unwrap(), || ClusterId::new("west").unwrap());
+    let (revision, text) = (Revision(3), str::to_owned);
+    vec![
+        Rejection::NotActive {
+            cluster: Some(west()),
+            why: Inactivity::Passive,
+            active: Some(east()),
+            endpoints: vec![text("https://east.example:7443")],
+            epoch: Epoch(1),
+        },
+        Rejection::HandingOver {
+            operation: operation.clone(),
+            to: west(),
+        },
+        Rejection::AlreadyActive { cluster: east() },
+        Rejection::ClusterLagging {
+            cluster: west(),
+            lag_revisions: 90,
+            lag_ms: 7_000,
+            limit_ms: 5_000,
+        },
+        Rejection::ClusterNotReady {
+            cluster: west(),
+            rule: text("no alarms"),
+            measured: text("1"),
+            limit: text("0"),
+            next: text("`mesh alarms list`"),
+        },
+        Rejection::FailoverInProgress {
+            operation: operation.clone(),
+            to: west(),
+        },
+        Rejection::ActiveStillAlive {
+            cluster: west(),
+            active: east(),
+            silent_ms: 300,
+            needed_ms: 6_000,
+        },
+        Rejection::NoTakeoverQuorum {
+            cluster: west(),
+            votes: 1,
+            needed: 2,
+            why: text("the witness does not answer"),
+        },
+        Rejection::DataLossNotAllowed {
+            cluster: west(),
+            revision,
+        },
+        Rejection::SecondPersonNeeded {
+            action: text("clusters.promote"),
+            endorsers: vec![text("alice")],
+            needed: 2,
+        },
+        Rejection::TailAlreadyImported {
+            tail: text("t1"),
+            revision,
+        },
+        Rejection::TopologyChanged {
+            what: text("the active cluster"),
+            found: text("west"),
+            expected: text("east"),
+        },
+        Rejection::HistoryHeld {
+            cluster: west(),
+            to: Revision(9),
+            held: revision,
+        },
+    ]
 }

@@ -157,6 +157,14 @@ impl Handler for Reclaim {
         check_new_epoch(view, cluster, self.from, self.epoch)?;
         let (mesh, timeline) = fork(view, cluster, self.timeline, self.epoch)?;
         topology.reclaimed.insert(self.timeline);
+        // A voter may have seen the version of the abandoned promotion, and refuses candidates with an older one.
+        topology.voters.version = (
+            Term {
+                epoch: self.epoch,
+                turn: 0,
+            },
+            view.position.revision,
+        );
         let mut effects = Effects::default().put(Record::Mesh(mesh.into()));
         // A hand-over must directly follow its freeze.
         if let Some(failover) = topology.failover.take_if(|_| view.mesh.is_frozen()) {

@@ -441,6 +441,7 @@ impl Simulation {
             telemetry: [(LATENCY_P99_US.to_owned(), actor.latency_us)].into(),
             seen_revision: mesh.position().revision,
             hottest: hottest.map(|&(load, id)| HotShard { id: id.clone(), load }).collect(),
+            ..Report::default()
         }
     }
 }

@@ -211,3 +211,12 @@ fn outcome_of_a_plan_without_moves_names_the_rule_that_prevents_them() {
     assert_eq!(world.head(&id).state, PlanState::Completed);
     assert!(world.head(&id).outcome().contains("maintenance window"));
 }
+
+#[test]
+fn emergency_promotion_makes_a_pending_plan_stale() {
+    let mut active = lopsided(8);
+    let id = active.create_as("alice", draft(&active.state.mesh, spread(3)));
+    let (_, mut passive) = crate::regions::pair_from(active);
+    passive.must(crate::regions::seize(&passive));
+    assert_eq!(passive.run(approve(&id).into()).unwrap_err().code(), "plan_stale");
+}
