@@ -271,7 +271,7 @@ mod tests {
             let later = codec::encode(Format::Wire, &(message, "fields that nobody knows"));
             assert_eq!(Message::decode(&later), Ok(Message::Unsupported { message }));
         }
-        assert!(Message::decode(&bytes[..5]).is_err());
+        assert!(Message::decode(&bytes[..bytes.len() - 1]).is_err());
         assert!(Message::decode(&[]).is_err());
     }
 }

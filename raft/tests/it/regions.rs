@@ -9,6 +9,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use meshkit_raft::engine::memory::Fault;
 use meshkit_raft::env::Clock;
 use meshkit_raft::testing::{self, Disks, Network};
 use meshkit_raft::{Config, Consistency, Handle, Identity, SeedError, Threads};
@@ -72,7 +73,7 @@ impl Region {
             .collect();
         region.world.nodes[&1].initialize(members, soon()).await.unwrap();
         describe(&region.leader().await, FEATURE_LEVEL).await;
-        // New nodes vote only after a leader's lease has passed.
+        // New nodes vote only after they have caught up.
         until(|| region.world.nodes.values().all(|node| !node.status().recovering)).await;
         region
     }
@@ -110,6 +111,12 @@ impl Region {
         let engines = disks[node as usize - 1].open();
         let started = testing::start_node_of(network, identity, engines, config.clone(), self.clock.clone());
         nodes.insert(node, started.await.unwrap());
+    }
+
+    fn slow_down_log(&self, node: NodeId, delay: Duration) {
+        let log = &self.world.disks[node.0 as usize - 1].log;
+        log.set_delay(delay);
+        log.inject(Fault::Slow, u64::MAX);
     }
 
     async fn cut_power(&mut self, node: u64) {

@@ -118,7 +118,7 @@ async fn expired_lease_refuses_writes_and_reads_on_all_nodes_until_it_is_extende
 async fn write_that_commits_after_the_lease_is_not_acknowledged() {
     let (region, leader) = leased(1).await;
     sleep(leader.mesh_lease().remaining().unwrap() - Duration::from_millis(50)).await;
-    region.world.disks[0].log.set_delay(Duration::from_millis(100));
+    region.slow_down_log(NodeId(1), Duration::from_millis(100));
     let outcome = leader.propose(register(7), soon()).await;
     assert!(
         matches!(

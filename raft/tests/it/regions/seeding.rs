@@ -1,6 +1,9 @@
 //! A seeding takes effect completely or not at all, and equally on every node.
 
 use std::collections::BTreeSet;
+use std::pin::pin;
+use std::sync::OnceLock;
+use std::task::{Context, Wake, Waker};
 
 use meshkit_raft::engine::Table;
 use meshkit_raft::testing::config;
@@ -109,6 +112,7 @@ async fn snapshots_carry_a_staged_seed_and_tails() {
         seeder.finish(soon()).await.unwrap();
         // The floor passes the tail's revisions, which a snapshot must carry nevertheless.
         write(&new, 60..70).await;
+        stream(&new, &old).await;
         tails::compact(&new).await;
         region.world.agree().await;
         let tails = region.world.nodes[&during].view().tails().to_vec();
@@ -169,9 +173,7 @@ async fn checkup_compares_no_digests_across_a_switch() {
     let source = supersede(&leader, 5).await;
     region.world.agree().await;
     let [slow, fast] = [0, 1].map(|n| region.world.followers(&leader)[n].node());
-    region.world.disks[slow.0 as usize - 1]
-        .log
-        .set_delay(Duration::from_secs(10));
+    region.slow_down_log(slow, Duration::from_secs(10));
     let revision = Image::of(&source).await.seed(&leader).await.unwrap().position.revision;
     until(|| region.world.nodes[&fast.0].view().seeded_at() > 0).await;
     let vitals = async |node| leader.checkup(node, revision, soon()).await.unwrap().vitals;
@@ -283,4 +285,25 @@ async fn log_of_a_large_seed_is_purged_by_size() {
     region.cut_power(1).await;
     region.boot(1).await;
     assert_eq!(digest(&region.leader().await), digest(&source));
+}
+
+#[tokio::test(start_paused = true)]
+async fn switch_reports_progress_to_the_watchdog_before_it_ends() {
+    /// Records if the node was still seeding at the first wake-up.
+    struct Watchdog(Handle, OnceLock<bool>);
+
+    impl Wake for Watchdog {
+        fn wake(self: Arc<Self>) {
+            self.1.get_or_init(|| self.0.view().is_seeding());
+        }
+    }
+
+    let old = Region::active(1, config()).await.leader().await;
+    let (image, mut seeder) = (Image::of(&supersede(&old, 5).await).await, old.seeder());
+    seeder.push(&image.parts().concat(), soon()).await.unwrap();
+    let (watchdog, mut applied) = (Arc::new(Watchdog(old.clone(), OnceLock::new())), old.watch_applied());
+    let (waker, changed) = (Waker::from(watchdog.clone()), pin!(applied.changed()));
+    assert!(changed.poll(&mut Context::from_waker(&waker)).is_pending());
+    seeder.finish(soon()).await.unwrap();
+    assert_eq!(watchdog.1.get(), Some(&true));
 }

@@ -3,13 +3,25 @@
 use meshkit_raft::testing::config;
 use meshkit_raft::{Error, Safeguard};
 use statemachine::seed::TAILS_MAX;
-use statemachine::{CheckpointAudit, CompactHistory, RECENT_MAX, Revision};
+use statemachine::{CheckpointAudit, CompactHistory, RECENT_MAX, RecordProgress, Revision};
 
 use super::*;
 
-/// Compacts all history up to now, and returns the new floor.
+/// Ends the other cluster's hold, compacts all history up to now, and returns the new floor.
 pub(super) async fn compact(leader: &Handle) -> Revision {
     let (revision, hash) = (leader.view().position().revision, leader.view().state().mesh.chain());
+    let passive = [id("c1"), id("c2")]
+        .into_iter()
+        .find(|id| *id != leader.identity().cluster);
+    commit(
+        leader,
+        RecordProgress {
+            id: passive.unwrap(),
+            seeded: false,
+            hold: None,
+        },
+    )
+    .await;
     commit(
         leader,
         CheckpointAudit {
@@ -81,7 +93,7 @@ async fn tail_reports_units_that_were_compacted_before_the_seeding() {
     compact(&new).await;
     fence(&old, &new).await;
     let tail = Image::of(&new).await.seed(&old).await.unwrap().tail.unwrap();
-    assert_eq!((tail.fork, tail.first, tail.units()), (fork, floor, 2));
+    assert_eq!((tail.fork, tail.first, tail.units()), (fork, floor, 3));
 }
 
 #[tokio::test(start_paused = true)]
