@@ -14,7 +14,7 @@ use crate::config::Config;
 use crate::directory::DataDirectory;
 use crate::exit::{Exit, Failure};
 use crate::printing::println;
-use crate::restore::{disk, engine, local_origin, new_timeline, wall_ms};
+use crate::restore::{disk, engine, local_origin, new_timeline, print_fenced, wall_ms};
 
 /// How long another node may take to answer when it is asked whether it is there.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
@@ -78,6 +78,9 @@ pub fn run(options: &Options, config: &Config) -> Result<(), Failure> {
         "The other nodes are on the list of removed ones, and refused. Grow the cluster again with new nodes, under new \
          numbers and with empty data directories: `mesh members invite`."
     );
+    if standing.has_other_clusters {
+        print_fenced(&config.mesh.cluster);
+    }
     Ok(())
 }
 
@@ -171,10 +174,11 @@ fn describe(standing: &Standing, own: &Identity) {
             "WARNING: this node was being rebuilt and had not caught up: it may lack much more. Use another if there is one."
         );
     }
-    println!(
-        "Recovering begins a new timeline and epoch, so that who saw what was lost is told so, and removes for good: {}.",
-        others.join(", ")
-    );
+    let effect = match standing.has_other_clusters {
+        true => "fences this cluster, because another one may know a longer history",
+        false => "begins a new timeline and epoch, so that clients notice lost writes",
+    };
+    println!("Recovering {effect}, and removes for good: {}.", others.join(", "));
     for node in standing.members.keys().filter(|node| **node != own.node) {
         if answers(standing, *node) {
             println!("WARNING: something answers where node {node} should be. Stop it before this node is started.");

@@ -62,7 +62,8 @@ pub fn run(options: &Options, config: &Config) -> Result<(), Failure> {
     let checked = check(&options.backup)?;
     let origin = local_origin(config, &options.reason, &options.ticket)?;
     fits(&checked, config)?;
-    describe(&checked.contents, config);
+    let is_fenced = checked.state.mesh.is_replicated();
+    describe(&checked.contents, config, is_fenced);
     // The state is built again from the stores; two of them need not be in memory.
     let contents = checked.contents;
     drop(checked.state);
@@ -76,11 +77,18 @@ pub fn run(options: &Options, config: &Config) -> Result<(), Failure> {
     let restored = fill(&filling, options, config, &contents, origin)?;
     filling.done()?;
     let epoch = restored.state.mesh.epoch();
-    println!(
-        "Restored: revision {} on timeline {}, epoch {epoch}, of which revision {} on timeline {} and before are the \
+    if is_fenced {
+        println!(
+            "Restored: revision {} on timeline {}, epoch {epoch}.",
+            restored.to.revision, restored.to.timeline
+        );
+    } else {
+        println!(
+            "Restored: revision {} on timeline {}, epoch {epoch}, of which revision {} on timeline {} and before are the \
          backup's.",
-        restored.to.revision, restored.to.timeline, restored.from.revision, restored.from.timeline
-    );
+            restored.to.revision, restored.to.timeline, restored.from.revision, restored.from.timeline
+        );
+    }
     println!(
         "Start this node with: meshkit-node --config {}",
         options.config.display()
@@ -92,7 +100,18 @@ pub fn run(options: &Options, config: &Config) -> Result<(), Failure> {
              one. Do not run restore there."
         );
     }
+    if is_fenced {
+        print_fenced(&config.mesh.cluster);
+    }
     Ok(())
+}
+
+/// Prints the next steps for a cluster that starts fenced.
+pub(crate) fn print_fenced(cluster: &str) {
+    println!("Cluster {cluster} starts fenced and takes no writes. Check the other clusters: mesh replication status");
+    println!("If none of them is active, promote the one with the highest revision. For this one, run:");
+    println!("  mesh clusters promote {cluster} --emergency --dry-run");
+    println!("If all other clusters are lost, add --fencing manual.");
 }
 
 fn unfit(why: impl Into<String>) -> Failure {
@@ -224,7 +243,7 @@ fn cluster_id(config: &Config) -> Result<ClusterId, Failure> {
     ClusterId::new(&config.mesh.cluster).map_err(|error| unfit(error.to_string()))
 }
 
-fn describe(contents: &Contents, config: &Config) {
+fn describe(contents: &Contents, config: &Config, is_fenced: bool) {
     let header = &contents.header;
     println!(
         "The backup holds mesh {} as it was in cluster {} at revision {} (timeline {}, epoch {}): {} peers, {} \
@@ -239,6 +258,13 @@ fn describe(contents: &Contents, config: &Config) {
         contents.revisions,
         contents.first_revision,
     );
+    if is_fenced {
+        println!(
+            "Restoring makes it cluster {}, fenced: another cluster of the mesh may know a longer history.",
+            config.mesh.cluster
+        );
+        return;
+    }
     println!(
         "Restoring makes it cluster {} with epoch {}. What came after revision {} is not in it: cursors and tokens from \
          there on are refused with `diverged`. Clusters that were {} or {} become {}.",

@@ -8,6 +8,8 @@
 mod files;
 mod line;
 #[cfg(test)]
+mod reseed_tests;
+#[cfg(test)]
 mod tests;
 
 use std::sync::Arc;
@@ -17,10 +19,10 @@ use std::time::Duration;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use raft::{Error, Handle, View};
+use raft::{Consistency, Error, Handle, View};
 use statemachine::{Hash, MeshState, Position, Recorded, Refusal, Revision};
-use tokio::sync::broadcast::error::RecvError;
-use tokio::sync::mpsc;
+use tokio::sync::broadcast::error::{RecvError, TryRecvError};
+use tokio::sync::{broadcast, mpsc};
 use tokio_util::task::AbortOnDropHandle;
 
 pub use files::{Files, Last};
@@ -31,6 +33,9 @@ const REFUSALS_MAX: usize = 1_024;
 const BATCH: usize = 512;
 /// How long nothing is tried after the disk has refused.
 const PAUSE: Duration = Duration::from_secs(5);
+
+/// Interval between checks that a restarted node has caught up with its cluster.
+const REPLAY_PAUSE: Duration = Duration::from_millis(500);
 
 /// The way of refusals to the files.
 #[derive(Clone, Debug)]
@@ -115,23 +120,47 @@ struct Work {
     refusals: Vec<Refusal>,
     /// Whether history has to be read.
     behind: bool,
+    /// True if only refusals may be written, because the files may be ahead of the node.
+    replaying: bool,
+}
+
+impl Work {
+    /// Adds the units and refusals that are already queued.
+    fn fill(&mut self, units: &mut broadcast::Receiver<Arc<Recorded>>, noted: &mut mpsc::Receiver<Refusal>) {
+        while self.units.len() < BATCH && !self.behind {
+            match units.try_recv() {
+                Ok(unit) => self.units.push(unit),
+                Err(TryRecvError::Lagged(_)) => self.behind = true,
+                Err(_) => break,
+            }
+        }
+        while self.refusals.len() < REFUSALS_MAX
+            && let Ok(refusal) = noted.try_recv()
+        {
+            self.refusals.push(refusal);
+        }
+    }
 }
 
 impl Writer {
     async fn run(self, mut noted: mpsc::Receiver<Refusal>) {
         let mut units = self.handle.units();
+        let mut reseeded = self.handle.watch_reseeded();
         let mut writer = self;
         // What happened while the node, or this, was away.
         let mut behind = true;
         let mut said = false;
         loop {
+            behind |= reseeded.borrow_and_update().has_changed();
             let mut work = Work {
                 units: Vec::new(),
                 refusals: Vec::new(),
                 behind,
+                replaying: false,
             };
             if !behind {
                 tokio::select! {
+                    Ok(()) = reseeded.changed() => work.behind = true,
                     unit = units.recv() => match unit {
                         Ok(unit) => work.units.push(unit),
                         Err(RecvError::Lagged(_)) => work.behind = true,
@@ -143,18 +172,8 @@ impl Writer {
                     },
                 }
             }
-            while work.units.len() < BATCH && !work.behind {
-                match units.try_recv() {
-                    Ok(unit) => work.units.push(unit),
-                    Err(tokio::sync::broadcast::error::TryRecvError::Lagged(_)) => work.behind = true,
-                    Err(_) => break,
-                }
-            }
-            while work.refusals.len() < REFUSALS_MAX
-                && let Ok(refusal) = noted.try_recv()
-            {
-                work.refusals.push(refusal);
-            }
+            work.fill(&mut units, &mut noted);
+            work.replaying = writer.is_replaying().await;
             let written = tokio::task::spawn_blocking(move || {
                 let outcome = writer.write(work);
                 (writer, outcome)
@@ -185,6 +204,24 @@ impl Writer {
         }
     }
 
+    /// Returns true if the files end on a timeline that this node may yet reach by applying its log.
+    ///
+    /// After a crash the state can be older than the last failover or seeding. That must not be written as a fork.
+    async fn is_replaying(&self) -> bool {
+        let view = self.handle.view();
+        let timelines = view.state().mesh.timelines();
+        let is_known = |last: Last| timelines.iter().rev().any(|known| known.id == last.position.timeline);
+        if self.log.last.is_none_or(is_known) {
+            return false;
+        }
+        let deadline = tokio::time::Instant::now() + REPLAY_PAUSE;
+        let is_behind = self.handle.read(Consistency::Linearizable, deadline).await.is_err();
+        if is_behind {
+            tokio::time::sleep_until(deadline).await;
+        }
+        is_behind
+    }
+
     /// Writes what there is; answers whether there is more in history.
     fn write(&mut self, work: Work) -> Result<bool, String> {
         let mut lines = Vec::new();
@@ -200,8 +237,8 @@ impl Writer {
         if !behind {
             behind = !follow(&work.units, &mut last, &mut lines);
         }
-        let mut more = false;
-        if behind {
+        let mut more = work.replaying;
+        if behind && !work.replaying {
             let view = self.handle.view();
             more = catch_up(&view, &mut last, &mut lines).map_err(|error| error.to_string())?;
         }
@@ -252,11 +289,12 @@ fn catch_up(view: &View, last: &mut Option<Last>, lines: &mut Vec<u8>) -> Result
         return Ok(false);
     }
     if let Some(written) = *last {
-        if head.timeline == written.position.timeline && head.revision <= written.position.revision {
+        let cut = cut_by_seed(view, written)?;
+        if cut.is_none() && head.timeline == written.position.timeline && head.revision <= written.position.revision {
             // A node that has just started may be behind its own files for a moment.
             return Ok(false);
         }
-        if let Some(shared) = left(mesh, written.position) {
+        if let Some(shared) = cut.or_else(|| left(mesh, written.position)) {
             line::fork(shared, head.timeline.to_string(), lines);
             *last = Some(Last {
                 position: Position {
@@ -279,6 +317,26 @@ fn catch_up(view: &View, last: &mut Option<Last>, lines: &mut Vec<u8>) -> Result
         add(recorded, last, lines);
     }
     Ok(last.is_some_and(|last| last.position.revision < head.revision))
+}
+
+/// Returns the last revision that is still valid, if a seeding has moved the written record into a tail.
+fn cut_by_seed(view: &View, written: Last) -> Result<Option<Revision>, Error> {
+    let revision = written.position.revision;
+    if view
+        .hashes_at(revision)?
+        .is_some_and(|kept| kept.chain == written.chain)
+    {
+        return Ok(None);
+    }
+    for (at, tail) in view.tails().iter().enumerate() {
+        let unit = view
+            .tail_units(tail.id, Revision(revision.0.saturating_sub(1)), 1)?
+            .pop();
+        if unit.is_some_and(|unit| unit.chain == written.chain) {
+            return Ok(view.tails()[at..].iter().map(|tail| tail.fork).min());
+        }
+    }
+    Ok(None)
 }
 
 /// The last revision that a history shares with a position that it has left; none where it has not.

@@ -130,7 +130,7 @@ fn a_refusal_is_a_line_of_json() {
 }
 
 /// A mesh of one node, and what it takes to propose something.
-async fn mesh() -> (Handle, raft::testing::Disks) {
+pub(super) async fn mesh() -> (Handle, raft::testing::Disks) {
     let (handle, disks) = raft::testing::single().await.unwrap();
     let init = statemachine::InitMesh {
         mesh: raft::testing::identity(1).mesh,
@@ -143,7 +143,7 @@ async fn mesh() -> (Handle, raft::testing::Disks) {
     (handle, disks)
 }
 
-async fn propose(handle: &Handle, command: statemachine::Command) {
+pub(super) async fn propose(handle: &Handle, command: statemachine::Command) {
     let request = statemachine::Request {
         origin: statemachine::Origin::system("test", NodeId(1), 0),
         conditions: Default::default(),
@@ -153,7 +153,7 @@ async fn propose(handle: &Handle, command: statemachine::Command) {
     handle.propose(request, deadline).await.unwrap();
 }
 
-fn note() -> statemachine::Command {
+pub(super) fn note() -> statemachine::Command {
     statemachine::RecordBackup {
         mesh: raft::testing::identity(1).mesh,
         node: NodeId(1),
@@ -161,7 +161,7 @@ fn note() -> statemachine::Command {
     .into()
 }
 
-fn kinds(lines: &[u8]) -> Vec<(String, u64)> {
+pub(super) fn kinds(lines: &[u8]) -> Vec<(String, u64)> {
     let lines = lines.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
     lines
         .map(|line| {
