@@ -18,6 +18,8 @@ const BATCH_UNITS_MAX: usize = 64;
 const BATCH_BYTES_MAX: usize = 512 << 10;
 /// The pause after a failure grows by this step, up to ten steps.
 const BACKOFF_STEP: Duration = Duration::from_millis(50);
+/// Failures before a link that is down is logged. Every planned failover causes one or two.
+const QUIET_FAILURES: u32 = 3;
 /// This many gaps or damaged responses within the period lead to a seeding.
 const FAULTS_MAX: usize = 3;
 const FAULT_PERIOD: Duration = Duration::from_secs(60);
@@ -99,8 +101,8 @@ impl Stream {
         let mut observed = self.observed.subscribe();
         let is_other = |(id, role)| role == Role::Active && Expect::Cluster(id) != *source;
         // An empty cluster hears from the active one during its first seeding, which must go on.
-        let has_state = || self.ctx.raft.view().state().role() != Role::Empty;
-        while observed.changed().await.is_ok() && !(has_state() && self.best_source().is_some_and(is_other)) {}
+        let has_state = self.ctx.raft.view().state().role() != Role::Empty;
+        while observed.changed().await.is_ok() && !(has_state && self.best_source().is_some_and(is_other)) {}
     }
 
     async fn round(&self, source: &Expect, session: &mut Session) {
@@ -114,6 +116,7 @@ impl Stream {
             Ok(Some(cause)) => self.seed_with_backoff(source, cause, session).await.err(),
             Err(Failure::Call(CallError::Refused(refusal))) => Some(Interruption::Refused(refusal)),
             Err(Failure::Fault(why)) => {
+                tracing::warn!(why, "replicated units refused");
                 count(&self.counters.faults, 1);
                 session.faults.retain(|at| at.elapsed() < FAULT_PERIOD);
                 session.faults.push(Instant::now());
@@ -127,12 +130,17 @@ impl Stream {
         };
         let before = std::mem::replace(&mut self.upstream.lock().interruption, interruption.clone());
         let Some(interruption) = interruption else {
-            if std::mem::take(&mut session.failures) > 0 {
+            if std::mem::take(&mut session.failures) > QUIET_FAILURES {
                 tracing::info!("replication resumed");
             }
             return;
         };
-        if before.is_none_or(|before| before.link() != interruption.link()) {
+        let is_new = before.is_none_or(|before| before.link() != interruption.link());
+        let is_logged = match interruption {
+            Interruption::Down(_) => session.failures == QUIET_FAILURES,
+            _ => is_new,
+        };
+        if is_logged {
             tracing::warn!(why = %interruption, "replication interrupted");
         }
         session.failures = session.failures.saturating_add(1);

@@ -128,9 +128,9 @@ async fn hold_of_an_absent_passive_ends_before_the_soft_mark() {
 #[tokio::test(start_paused = true)]
 async fn damaged_units_are_fetched_again_and_repeated_damage_starts_a_seeding() {
     let world = World::pair(1, 1).await;
-    // The fourth damaged response is the seed itself.
-    for (peer, faults, seeds) in [("vxqzjk", 2, 1), ("wkjzqx", 3, 2)] {
-        world.wires.lock().damage = (2, peer);
+    // The fourth damaged response is the seed itself. It is refused, and the cluster streams again.
+    for (peer, damaged, faults, seeds) in [("vxqzjk", 2, 2, 1), ("wkjzqx", 2, 3, 1), ("yqjxzv", 3, 6, 2)] {
+        world.wires.lock().damage = (damaged, peer);
         world.commit("a", register(peer)).await;
         world.level("a", "b").await;
         let counted = world.leader("b").replication.counters().faults.load(Relaxed);

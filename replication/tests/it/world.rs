@@ -61,6 +61,8 @@ pub struct Wires {
     pub damage: (usize, &'static str),
     /// True if the link has no delay.
     pub instant: bool,
+    /// A digest that is changed in the next response that carries it.
+    pub wrong_digest: Option<Hash>,
     /// Directions in which packets are dropped. The witness is `w`.
     pub cuts: BTreeSet<(ClusterId, ClusterId)>,
     pub witnesses: BTreeMap<String, Witness>,
@@ -140,6 +142,10 @@ impl Link for Port {
                 .round_trip(&far, handle.exchange(&self.own, payload, deadline))
                 .await
                 .to_vec();
+            self.wires.lock().wrong_digest.take_if(|digest| {
+                let at = response.windows(16).position(|bytes| *bytes == digest.0[8..24]);
+                at.inspect(|at| response[*at] ^= 1).is_some()
+            });
             let (left, text) = &mut self.wires.lock().damage;
             if *left > 0
                 && let Some(at) = response.windows(text.len()).position(|bytes| bytes == text.as_bytes())
