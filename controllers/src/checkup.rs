@@ -171,6 +171,10 @@ impl Controller for Checkup {
         self.interval
     }
 
+    fn runs_while_frozen(&self) -> bool {
+        true
+    }
+
     async fn pass(&mut self, node: &Node) -> Result<Pass, Error> {
         let wait = self.next.saturating_duration_since(Instant::now());
         let examined = if wait.is_zero() {

@@ -32,6 +32,11 @@ pub(crate) trait Controller: Send + 'static {
         None
     }
 
+    /// Returns true if the loop also runs while a planned failover has frozen the mesh and refuses its commands.
+    fn runs_while_frozen(&self) -> bool {
+        false
+    }
+
     /// Looks at the state and does what is to be done. Safe to repeat, and to drop at any await.
     fn pass(&mut self, node: &Node) -> impl Future<Output = Result<Pass, Error>> + Send;
 }

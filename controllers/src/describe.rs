@@ -25,6 +25,10 @@ impl Controller for Describe {
         Duration::from_secs(30)
     }
 
+    fn runs_while_frozen(&self) -> bool {
+        true
+    }
+
     async fn pass(&mut self, node: &Node) -> Result<Pass, Error> {
         let view = node.handle.view();
         let cluster = &view.state().cluster;

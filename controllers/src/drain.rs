@@ -86,12 +86,14 @@ impl Controller for Drain {
             soonest: None,
         };
         for operation in mesh.running() {
-            if !due.expires(operation) {
+            // The failover controller enforces that deadline itself.
+            let is_failover = matches!(operation.kind, OperationKind::Failover { .. });
+            if !is_failover && !due.expires(operation) {
                 match &operation.kind {
                     OperationKind::DrainPeer(peer) => self.one(mesh, operation, peer, &mut due),
                     OperationKind::DrainPeers(selection) => several(mesh, operation, selection, &mut due),
                     // That is another controller's.
-                    OperationKind::ShapeNamespace(_) => {}
+                    OperationKind::ShapeNamespace(_) | OperationKind::Failover { .. } => {}
                 }
             }
         }

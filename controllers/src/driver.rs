@@ -1,11 +1,11 @@
-//! Starts the loops, stops them with leadership, and shows how they are.
+//! Starts the loops, stops them when the node may no longer run them, and shows how they are.
 
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use raft::{Handle, env::Clock};
 use statemachine::{InitMesh, cluster::NodeFacts, load::Scorers};
-use tokio::task::JoinSet;
+use tokio::{sync::watch, task::JoinSet};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -172,89 +172,103 @@ pub fn start(handle: Handle, config: Config) -> Running {
     }
 }
 
-/// Runs this node's own loops always, and the leader's while it leads.
-async fn drive(node: Node, config: Config, board: Board, senses: Senses, stop: CancellationToken) {
-    let mut own = JoinSet::new();
-    let describe = Describe {
-        cluster: config.cluster.clone(),
-        facts: config.facts.clone(),
-    };
-    own.spawn(run(describe, node.clone(), board.clone(), stop.clone()));
-    own.spawn(run(
-        config.refusals.clone().controller(),
-        node.clone(),
-        board.clone(),
-        stop.clone(),
-    ));
-    own.spawn(run(Standing::default(), node.clone(), board.clone(), stop.clone()));
-    let keys = Keys::new(config.signer.clone());
-    own.spawn(run(keys, node.clone(), board.clone(), stop.clone()));
-    let mut status = node.handle.watch_status();
-    while !stop.is_cancelled() {
-        let leads = status.borrow_and_update().is_leader();
-        if leads {
-            lead(&node, &config, (&board, &senses), &stop, &mut status).await;
-            continue;
-        }
-        tokio::select! {
-            () = stop.cancelled() => break,
-            changed = status.changed() => if changed.is_err() { break },
-        }
-    }
-    stop.cancel();
-    own.join_all().await;
+/// Loops that start and stop together.
+struct Group {
+    node: Node,
+    board: Board,
+    stop: CancellationToken,
+    loops: JoinSet<()>,
 }
 
-/// Runs the leader's loops until leadership or the node ends.
-async fn lead(
-    node: &Node,
-    config: &Config,
-    (board, senses): (&Board, &Senses),
-    stop: &CancellationToken,
-    status: &mut tokio::sync::watch::Receiver<raft::Status>,
-) {
-    let term = stop.child_token();
-    let mut loops = JoinSet::new();
-    if let Some(init) = config.init.clone() {
-        loops.spawn(run(Bootstrap { init }, node.clone(), board.clone(), term.clone()));
+impl Group {
+    fn spawn(&mut self, controller: impl Controller) {
+        self.loops.spawn(run(
+            controller,
+            self.node.clone(),
+            self.board.clone(),
+            self.stop.clone(),
+        ));
     }
-    loops.spawn(run(
-        Drain::new(config.drain_settle),
-        node.clone(),
-        board.clone(),
-        term.clone(),
-    ));
-    let checkup = Checkup::new(config.checkup_interval, senses.sight.clone());
-    loops.spawn(run(checkup, node.clone(), board.clone(), term.clone()));
-    let presence = Presence::new(senses.hearing.clone());
-    loops.spawn(run(presence, node.clone(), board.clone(), term.clone()));
-    let tracker = senses.rebalancer.tracker();
-    let namespaces = Namespaces::new(config.threads, tracker.clone());
-    loops.spawn(run(namespaces, node.clone(), board.clone(), term.clone()));
-    loops.spawn(run(
-        Shards::new(config.threads, tracker.clone()),
-        node.clone(),
-        board.clone(),
-        term.clone(),
-    ));
-    let rebalancer = Rebalancer::new(senses.rebalancer.clone());
-    loops.spawn(run(rebalancer, node.clone(), board.clone(), term.clone()));
-    loops.spawn(run(Retention::new(), node.clone(), board.clone(), term.clone()));
-    loops.spawn(run(Approvals::new(), node.clone(), board.clone(), term.clone()));
-    let checkpoint = Checkpoint::new(config.checkpoints, config.signer.clone());
-    loops.spawn(run(checkpoint, node.clone(), board.clone(), term.clone()));
-    loop {
-        tokio::select! {
-            () = stop.cancelled() => break,
-            changed = status.changed() => {
-                if changed.is_err() || !status.borrow_and_update().is_leader() {
-                    break;
-                }
+
+    async fn stop(self) {
+        self.stop.cancel();
+        self.loops.join_all().await;
+    }
+
+    /// Runs a child group while `key` returns a value, and restarts it if that value changes.
+    async fn run_while<T, K: PartialEq>(
+        &self,
+        mut watched: watch::Receiver<T>,
+        key: impl Fn(&T) -> Option<K>,
+        start: impl Fn(&mut Self),
+    ) {
+        while !self.stop.is_cancelled() {
+            let current = key(&watched.borrow_and_update());
+            let mut child = Self {
+                node: self.node.clone(),
+                board: self.board.clone(),
+                stop: self.stop.child_token(),
+                loops: JoinSet::new(),
+            };
+            if current.is_some() {
+                start(&mut child);
             }
+            let changed = async { watched.wait_for(|value| key(value) != current).await.is_ok() };
+            tokio::select! {
+                biased;
+                () = self.stop.cancelled() => {}
+                is_open = changed => if !is_open { self.stop.cancel() },
+            }
+            child.stop().await;
         }
     }
-    term.cancel();
-    loops.join_all().await;
+}
+
+/// Runs the node's own loops always, the cluster's while the node leads, and the mesh's while it may serve.
+async fn drive(node: Node, config: Config, board: Board, senses: Senses, stop: CancellationToken) {
+    let (status, serving) = (node.handle.watch_status(), node.handle.watch_serving());
+    let mut own = Group {
+        node,
+        board,
+        stop,
+        loops: JoinSet::new(),
+    };
+    own.spawn(Describe {
+        cluster: config.cluster.clone(),
+        facts: config.facts.clone(),
+    });
+    own.spawn(config.refusals.clone().controller());
+    own.spawn(Standing::default());
+    own.spawn(Keys::new(config.signer.clone()));
+    let leads = |status: &raft::Status| status.is_leader().then_some(());
+    let cluster = own.run_while(status, leads, |group| start_cluster_loops(group, &config, &senses));
+    let mesh = own.run_while(
+        serving,
+        |serving| *serving,
+        |group| start_mesh_loops(group, &config, &senses),
+    );
+    futures::future::join(cluster, mesh).await;
+    own.stop().await;
+}
+
+fn start_cluster_loops(group: &mut Group, config: &Config, senses: &Senses) {
+    if let Some(init) = config.init.clone() {
+        group.spawn(Bootstrap { init });
+    }
+    group.spawn(Checkup::new(config.checkup_interval, senses.sight.clone()));
+}
+
+/// Starts the mesh's loops with empty caches, because the cluster may have been seeded again since they last ran.
+fn start_mesh_loops(group: &mut Group, config: &Config, senses: &Senses) {
+    let tracker = senses.rebalancer.tracker();
+    group.spawn(Drain::new(config.drain_settle));
+    group.spawn(Presence::new(senses.hearing.clone()));
+    group.spawn(Namespaces::new(config.threads, tracker.clone()));
+    group.spawn(Shards::new(config.threads, tracker.clone()));
+    group.spawn(Rebalancer::new(senses.rebalancer.clone()));
+    group.spawn(Retention::new());
+    group.spawn(Approvals::new());
+    group.spawn(Checkpoint::new(config.checkpoints, config.signer.clone()));
 }
 
 /// Runs one loop: a pass, then sleep until the state changes or the period is over.
@@ -265,9 +279,17 @@ async fn run<C: Controller>(mut controller: C, node: Node, board: Board, stop: C
     let mut views = node.handle.watch_applied();
     loop {
         views.borrow_and_update();
+        let is_paused = !controller.runs_while_frozen() && node.handle.view().state().mesh.is_frozen();
+        let pass = async {
+            if is_paused {
+                Ok(Pass::Idle)
+            } else {
+                controller.pass(&node).await
+            }
+        };
         let passed = tokio::select! {
             () = stop.cancelled() => break,
-            passed = controller.pass(&node) => passed,
+            passed = pass => passed,
         };
         let sleep = match &passed {
             Ok(Pass::Idle) => controller.period(),
@@ -302,3 +324,6 @@ async fn run<C: Controller>(mut controller: C, node: Node, board: Board, stop: C
     }
     board.update(name, |status| status.running = false);
 }
+
+#[cfg(test)]
+mod tests;

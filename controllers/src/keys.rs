@@ -62,6 +62,10 @@ impl Controller for Keys {
         Duration::from_secs(1)
     }
 
+    fn runs_while_frozen(&self) -> bool {
+        true
+    }
+
     async fn pass(&mut self, node: &Node) -> Result<Pass, Error> {
         let own = node.handle.node();
         let Some(key) = self.signer.member_key() else {

@@ -135,7 +135,7 @@ fn running(mesh: &MeshState) -> Vec<(OperationId, NamespaceId)> {
     let all = mesh.running();
     all.filter_map(|operation| match &operation.kind {
         OperationKind::ShapeNamespace(id) => Some((operation.id.clone(), id.clone())),
-        OperationKind::DrainPeer(_) | OperationKind::DrainPeers(_) => None,
+        OperationKind::DrainPeer(_) | OperationKind::DrainPeers(_) | OperationKind::Failover { .. } => None,
     })
     .collect()
 }

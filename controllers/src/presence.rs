@@ -11,7 +11,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use raft::Error;
 use statemachine::{
-    Change, Conditions, MeshState, ObservePeers, Outcome, PeerId, Request,
+    Change, ClusterId, Conditions, MeshState, ObservePeers, Outcome, PeerId, Request,
     load::Loads,
     plan::hand_over,
     presence::{Findings, Heard, Known, MassSilence, Out, Report, Reports, Table, Terms},
@@ -79,6 +79,21 @@ impl Hearing {
     #[must_use]
     pub fn reports(&self) -> Option<Reports> {
         self.0.lock().table.as_ref().map(|table| table.reports().clone())
+    }
+
+    /// Counts the live peers that report a cluster as reachable, as unreachable, and not at all.
+    #[must_use]
+    pub fn reach(&self, mesh: &MeshState, cluster: &ClusterId) -> (u64, u64, u64) {
+        let reports = self.reports().unwrap_or_default();
+        let (mut reachable, mut unreachable, mut unknown) = (0, 0, 0);
+        for peer in mesh.peers_after(None).filter(|peer| peer.health == Health::Alive) {
+            match reports.get(&peer.id).map(|heard| &heard.report) {
+                Some(report) if report.unreachable_clusters.contains(cluster) => unreachable += 1,
+                Some(report) if report.reachable_clusters.contains(cluster) => reachable += 1,
+                Some(_) | None => unknown += 1,
+            }
+        }
+        (reachable, unreachable, unknown)
     }
 
     /// Returns true if a peer owns shards and none of them can move to another peer.
@@ -165,6 +180,10 @@ impl Presence {
         let mut inner = self.hearing.0.lock();
         let table = inner.table.get_or_insert_with(|| Table::new(terms, now_ms));
         table.set_terms(terms, out);
+        // Leases go on during a freeze. A verdict could not be committed, and would only cost its peer the lease.
+        if mesh.is_frozen() {
+            return Findings::default();
+        }
         table.retain(|peer| mesh.peer(peer).is_some());
         let known = mesh.peers_after(None).map(|peer| (&peer.id, Known::of(peer)));
         let findings = table.judge(now_ms, known);
@@ -196,7 +215,12 @@ impl Presence {
             }
             Some(Outcome::Rejected(rejection)) => rejection.detail(),
             Some(Outcome::Staged { .. }) => "it waits for a second person".to_owned(),
-            Some(Outcome::Replayed { .. }) | None => "it took no effect".to_owned(),
+            Some(Outcome::Replayed { .. }) => "it took no effect".to_owned(),
+            None => {
+                return Err(Error::unavailable(
+                    "cannot record peer health: the mesh takes no writes here",
+                ));
+            }
         };
         let (peers, first) = (seen.len(), seen.first().map(|(peer, ..)| peer.as_str()));
         tracing::warn!(peers, first, reason = %why, "how peers are seen could not be recorded; it is tried again later");
@@ -218,6 +242,10 @@ impl Controller for Presence {
 
     fn period(&self) -> Duration {
         LOOK_EVERY
+    }
+
+    fn runs_while_frozen(&self) -> bool {
+        true
     }
 
     async fn pass(&mut self, node: &Node) -> Result<Pass, Error> {
@@ -305,6 +333,27 @@ mod tests {
             status_reason: String::new(),
             meta: Meta::default(),
         }))
+    }
+
+    #[test]
+    fn reachability_counts_only_live_peers() {
+        use crate::world::{World, peer};
+        let mut world = World::of(5);
+        let seen = (0..4).map(|n| (peer(n), Health::Unknown, Health::Alive)).collect();
+        assert!(world.run(ObservePeers { seen }.into()));
+        let (hearing, west) = (Hearing::default(), ClusterId::new("west").unwrap());
+        hearing.0.lock().table = Some(Table::new(Terms::default(), 0));
+        for (n, reaches) in [(0, true), (1, true), (2, false), (4, false)] {
+            let mut report = Report::default();
+            match reaches {
+                true => report.reachable_clusters.push(west.clone()),
+                false => report.unreachable_clusters.push(west.clone()),
+            }
+            let known = Known::of(world.mesh().peer(&peer(n)).unwrap());
+            hearing.beat(&peer(n), known, 1, report).unwrap();
+        }
+        assert_eq!(hearing.reach(world.mesh(), &west), (2, 1, 1));
+        assert_eq!(hearing.reach(world.mesh(), &"east".parse().unwrap()), (0, 0, 4));
     }
 
     #[test]

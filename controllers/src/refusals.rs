@@ -4,13 +4,18 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use raft::Error;
-use statemachine::{Conditions, REFUSALS_MAX, RecordRefusals, Refusal, Request};
+use statemachine::{
+    Conditions, Origin, REFUSALS_MAX, RecordRefusals, Refusal, Request, Role, Stamp,
+    cluster::{Command, Note, NoteKind},
+};
 use tokio::time::Instant;
 
 use crate::controller::{Controller, Node, Pass};
 
 /// How often what has gathered is committed.
 const COMMIT_EVERY: Duration = Duration::from_secs(1);
+/// The shortest time between two notes in the trail of a cluster that is not active.
+const NOTE_EVERY: Duration = Duration::from_secs(60);
 /// The most refusals of one principal in a batch; the rest are counted.
 const PER_PRINCIPAL_MAX: u32 = 16;
 
@@ -59,6 +64,7 @@ impl RefusalLog {
         Committer {
             log: self,
             next: Instant::now(),
+            next_note: Instant::now(),
         }
     }
 }
@@ -67,6 +73,7 @@ impl RefusalLog {
 pub(crate) struct Committer {
     log: Arc<RefusalLog>,
     next: Instant,
+    next_note: Instant,
 }
 
 impl Controller for Committer {
@@ -78,29 +85,68 @@ impl Controller for Committer {
         COMMIT_EVERY
     }
 
+    fn runs_while_frozen(&self) -> bool {
+        true
+    }
+
     async fn pass(&mut self, node: &Node) -> Result<Pass, Error> {
         let wait = self.next.saturating_duration_since(Instant::now());
         if !wait.is_zero() {
             return Ok(Pass::Again(wait));
         }
-        let Some(batch) = self.log.take() else {
+        let view = node.handle.view();
+        let state = view.state();
+        let is_active = state.role() == Role::Active;
+        let is_writable = match state.role() {
+            Role::Empty => false,
+            Role::Active => !state.mesh.is_frozen(),
+            Role::Passive | Role::Fenced => {
+                self.next_note <= Instant::now() && state.cluster.accepts_refusals(node.clock.wall_ms())
+            }
+        };
+        let Some(batch) = is_writable.then(|| self.log.take()).flatten() else {
             return Ok(Pass::Idle);
         };
         self.next = Instant::now() + COMMIT_EVERY;
-        let request = Request {
-            origin: node.origin("refusals"),
-            conditions: Conditions::default(),
-            command: batch.clone().into(),
+        let origin = node.origin("refusals");
+        let carried = if is_active {
+            let request = Request {
+                origin,
+                conditions: Conditions::default(),
+                command: batch.clone().into(),
+            };
+            node.handle.propose_anywhere(request, node.deadline()).await
+        } else {
+            self.next_note = Instant::now() + NOTE_EVERY;
+            let command = Command::Note {
+                stamp: Stamp::default(),
+                note: summary(origin, &batch),
+            };
+            node.handle.propose_cluster_anywhere(command, node.deadline()).await
         };
-        match node.handle.propose_anywhere(request, node.deadline()).await {
-            Ok(_) => Ok(Pass::Idle),
-            Err(error) => {
-                // It may be there twice then, rather than not at all.
-                self.log.put_back(batch);
-                Err(error)
-            }
+        // After an error the batch may be recorded twice, which is better than losing it.
+        if !carried.as_ref().is_ok_and(|carried| carried.refused.is_none()) {
+            self.log.put_back(batch);
         }
+        carried.map(|_| Pass::Idle)
     }
+}
+
+/// Summarises a batch for the cluster's own trail. The total comes first, because a long note is cut.
+fn summary(origin: Origin, batch: &RecordRefusals) -> Note {
+    let mut counts = BTreeMap::<String, u64>::new();
+    for one in &batch.refusals {
+        *counts
+            .entry(format!("{} {} {}: {}", one.actor, one.action, one.target, one.code))
+            .or_default() += 1;
+    }
+    let lines: Vec<String> = counts.iter().map(|(line, count)| format!("{line} ({count})")).collect();
+    let reason = format!(
+        "{} refused: {}",
+        batch.refusals.len() as u64 + batch.suppressed,
+        lines.join("; ")
+    );
+    Note::new(NoteKind::Refusals, &Origin { reason, ..origin }, "audit.refusals", "")
 }
 
 #[cfg(test)]
@@ -120,6 +166,16 @@ mod tests {
             node: NodeId(1),
             refused_wall_ms: 1,
         }
+    }
+
+    #[test]
+    fn summary_counts_all_refusals_and_is_bounded() {
+        let log = RefusalLog::default();
+        (0..20).for_each(|_| log.note(refusal("alice")));
+        (0..300).for_each(|n| log.note(refusal(&format!("user{n}"))));
+        let reason = summary(Origin::default(), &log.take().unwrap()).reason;
+        assert!(reason.starts_with("320 refused: alice peers.drain peer/p1: scope_missing (16); user0"));
+        assert_eq!(reason.len(), Note::TEXT_BYTES_MAX);
     }
 
     #[test]

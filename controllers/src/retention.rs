@@ -99,14 +99,15 @@ fn next(view: &View) -> Result<Option<CompactHistory>, Error> {
     }))
 }
 
-/// The oldest revision that has to be kept: by the settings, and for retries that may still have to be answered.
+/// The oldest revision that has to be kept: by the settings, for passive clusters, and for retries.
 fn target(view: &View, settings: &Settings) -> Result<Revision, Error> {
     let mesh = &view.state().mesh;
     let target = oldest_kept(mesh, settings, |since_ms| view.first_since(since_ms))?;
+    let now_ms = mesh.stamp().mesh_time_ms;
+    let target = mesh.oldest_hold(now_ms).map_or(target, |(held, _)| target.min(held));
     if target <= mesh.floor() {
         return Ok(target);
     }
-    let now_ms = mesh.stamp().mesh_time_ms;
     let needed_ms = settings.idempotency_ulid_ttl_ms.max(settings.idempotency_key_ttl_ms);
     let free_ms = now_ms.saturating_sub(needed_ms);
     let in_use = view.first_since(free_ms.saturating_add(1))?;

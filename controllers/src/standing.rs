@@ -60,6 +60,10 @@ impl Controller for Standing {
         Duration::from_millis(500)
     }
 
+    fn runs_while_frozen(&self) -> bool {
+        true
+    }
+
     async fn pass(&mut self, node: &Node) -> Result<Pass, Error> {
         let own = node.handle.node();
         if node.handle.view().state().cluster.is_removed(own) {

@@ -48,8 +48,9 @@ fn looked_back_ms(most_ms: u64, drift_ms: u64) -> u64 {
     most_ms.saturating_add(drift_ms).saturating_mul(2)
 }
 
-/// When the history was last cut off, in ms of mesh time: where a backup was restored, or what a majority knew was lost. None
-/// where it never was, or so long ago that it is not kept.
+/// Cache of the mesh time at which history was last cut: by a restore, a recovery or an emergency promotion.
+///
+/// A hand-over cuts nothing, and does not end the pause after an earlier cut. A compacted cut is too old to matter.
 #[derive(Debug, Default)]
 pub(super) struct Forked {
     /// The last timeline that was looked up, and its beginning.
@@ -60,8 +61,7 @@ impl Forked {
     /// # Errors
     /// History could not be read.
     pub fn at_ms(&mut self, view: &View) -> Result<Option<u64>, Error> {
-        let timelines = view.state().mesh.mesh().map(|mesh| mesh.timelines.as_slice());
-        let Some([.., last]) = timelines.filter(|timelines| timelines.len() > 1) else {
+        let Some(last) = view.state().mesh.last_cut() else {
             return Ok(None);
         };
         if let Some((_, at_ms)) = self.known.filter(|(of, _)| *of == last.id) {

@@ -1,0 +1,335 @@
+//! The loops of one node on simulated disks and paused time, while its cluster changes roles.
+
+#![allow(clippy::unwrap_used)]
+
+use raft::{Threads, testing};
+use statemachine::{
+    ApplyCluster, Batch, BatchItem, BeginFailover, ClusterId, Command, Conditions, EnrollCluster, Entry, Epoch,
+    FEATURE_LEVEL, FailoverCause, FinishFailover, Freeze, HandOver, MeshState, NodeId, Origin, RecordProgress, Refusal,
+    RegisterPeer, Request, Revision, Seize, SetConfig, State, TimelineId, cluster,
+    presence::{Known, Report},
+};
+use tokio::time::{Instant, sleep};
+
+use super::*;
+use crate::{
+    Signed, SignerError,
+    world::{World, peer},
+};
+
+struct Host(Instant);
+
+impl Clock for Host {
+    fn monotonic(&self) -> Duration {
+        self.0.elapsed()
+    }
+
+    fn wall_ms(&self) -> u64 {
+        1_700_000_000_000 + u64::try_from(self.monotonic().as_millis()).unwrap()
+    }
+}
+
+impl Signer for Host {
+    fn sign(&self, _message: &[u8]) -> Result<Signed, SignerError> {
+        Ok(Signed {
+            certificate: vec![1],
+            signature: vec![2],
+        })
+    }
+}
+
+fn id(name: &str) -> ClusterId {
+    name.parse().unwrap()
+}
+
+fn facts() -> NodeFacts {
+    NodeFacts {
+        api: String::new(),
+        raft: String::new(),
+        version: String::new(),
+        feature_level: FEATURE_LEVEL,
+        incarnation: cluster::Incarnation::default(),
+    }
+}
+
+fn begin(from: &str, to: &str) -> Command {
+    BeginFailover {
+        from: id(from),
+        to: id(to),
+        cause: FailoverCause::Promote,
+    }
+    .into()
+}
+
+/// Returns the next command of the running failover, up to its hand-over.
+fn next_step(mesh: &MeshState) -> Command {
+    let (operation, revision) = (mesh.failover().unwrap().operation.clone(), mesh.position().revision);
+    match mesh.is_frozen() {
+        false => Freeze { operation }.into(),
+        true => HandOver {
+            operation,
+            revision,
+            digest: mesh.digest(),
+            timeline: TimelineId(revision.0.into()),
+        }
+        .into(),
+    }
+}
+
+fn finish(mesh: &MeshState) -> Command {
+    FinishFailover {
+        operation: mesh.failover().unwrap().operation.clone(),
+    }
+    .into()
+}
+
+/// The only node of the active cluster `c1`, with one live peer. Cluster `west` is enrolled.
+struct Fixture {
+    node: Node,
+    loops: Running,
+    refusals: Arc<RefusalLog>,
+}
+
+impl Fixture {
+    async fn start() -> Self {
+        let (host, identity) = (Arc::new(Host(Instant::now())), testing::identity(1));
+        let init = InitMesh {
+            mesh: identity.mesh.clone(),
+            cluster: id("c1"),
+            timeline: TimelineId(1),
+            settings: [].into(),
+            feature_level: FEATURE_LEVEL,
+        };
+        let (network, engines) = (testing::Network::default(), testing::Disks::default().open());
+        let config = raft::Config {
+            threads: Threads::Inline,
+            ..raft::Config::default()
+        };
+        let handle = testing::start_node_of(&network, identity, engines, config, host.clone())
+            .await
+            .unwrap();
+        let node = Node {
+            handle,
+            clock: host.clone(),
+        };
+        node.handle
+            .initialize(vec![(NodeId(1), testing::endpoint(1))], node.deadline())
+            .await
+            .unwrap();
+        let refusals = Arc::<RefusalLog>::default();
+        let config = Config {
+            init: Some(init),
+            cluster: id("c1"),
+            facts: facts(),
+            checkpoints: Schedule {
+                every_records: 1,
+                every: Duration::from_secs(1),
+            },
+            checkup_interval: Duration::from_secs(5),
+            drain_settle: Duration::ZERO,
+            signer: host.clone(),
+            threads: Threads::Inline,
+            scorers: Scorers::default(),
+            clock: host,
+            refusals: refusals.clone(),
+        };
+        let fixture = Self {
+            loops: start(node.handle.clone(), config),
+            node,
+            refusals,
+        };
+        sleep(Duration::from_secs(5)).await;
+        let spec = fixture.mesh().cluster(&id("c1")).unwrap().spec.clone();
+        fixture
+            .commit(ApplyCluster {
+                id: id("west"),
+                spec,
+                state: None,
+            })
+            .await;
+        fixture
+            .commit(EnrollCluster {
+                id: id("west"),
+                api_endpoints: Vec::new(),
+                active_endpoints: Vec::new(),
+            })
+            .await;
+        fixture.hold(None).await;
+        let spec = World::of(1).mesh().peer(&peer(0)).unwrap().spec.clone();
+        fixture.commit(RegisterPeer { id: peer(0), spec }).await;
+        assert_eq!(fixture.lease_after(4).await, Some(10_000));
+        fixture
+    }
+
+    fn mesh(&self) -> MeshState {
+        self.node.handle.view().state().mesh.clone()
+    }
+
+    async fn commit(&self, command: impl Into<Command>) {
+        let command = command.into();
+        assert_eq!(
+            self.node.propose_all("test", vec![command.clone()]).await.unwrap(),
+            1,
+            "{command:?}"
+        );
+    }
+
+    async fn hold(&self, hold: Option<Revision>) {
+        self.commit(RecordProgress {
+            id: id("west"),
+            seeded: true,
+            hold,
+        })
+        .await;
+    }
+
+    /// Sends a heartbeat every second, and returns the lease of the last one.
+    async fn lease_after(&self, seconds: u64) -> Option<u64> {
+        let mut answer = None;
+        for _ in 0..seconds {
+            sleep(Duration::from_secs(1)).await;
+            let (known, now_ms) = (
+                Known::of(self.mesh().peer(&peer(0)).unwrap()),
+                self.node.handle.mesh_time_ms().unwrap(),
+            );
+            answer = self.loops.hearing().beat(&peer(0), known, now_ms, Report::default());
+        }
+        answer.map(|answer| answer.lease_ms)
+    }
+
+    async fn freeze(&self) {
+        self.commit(begin("c1", "west")).await;
+        self.commit(next_step(&self.mesh())).await;
+    }
+
+    /// Lets `west` finish the failover and hand back, and replicates those units.
+    async fn hand_back(&self) {
+        let mut west = State {
+            mesh: self.mesh(),
+            ..State::default()
+        };
+        let stamp = west.mesh.stamp();
+        statemachine::apply(
+            &mut west,
+            &Entry::Cluster(cluster::Command::DescribeNode {
+                stamp,
+                cluster: id("west"),
+                node: NodeId(1),
+                facts: facts(),
+            }),
+        );
+        let steps: [fn(&MeshState) -> Command; 4] = [finish, |_| begin("west", "c1"), next_step, next_step];
+        let entries = steps.map(|step| {
+            let request = Request {
+                origin: Origin::default(),
+                conditions: Conditions::default(),
+                command: step(&west.mesh),
+            };
+            let answer = statemachine::apply(&mut west, &Entry::Command(request.stamp(stamp).into())).answer;
+            let recorded = answer.units().next().unwrap();
+            BatchItem::Unit {
+                unit: recorded.bytes.to_vec(),
+                chain: recorded.chain,
+                digest: recorded.digest,
+            }
+        });
+        self.node
+            .handle
+            .propose_batch(
+                Batch {
+                    level: FEATURE_LEVEL,
+                    entries: entries.into(),
+                },
+                self.node.deadline(),
+            )
+            .await
+            .unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn mesh_loops_pause_in_a_freeze_stop_on_a_passive_and_resume_after_failback() {
+    let fixture = Fixture::start().await;
+    let handle = &fixture.node.handle;
+    fixture.freeze().await;
+    sleep(Duration::from_millis(100)).await;
+    let applied = *handle.watch_applied().borrow();
+    fixture.refusals.note(Refusal {
+        actor: "alice".into(),
+        action: "peers.drain".into(),
+        target: String::new(),
+        code: "scope_missing".into(),
+        request_id: String::new(),
+        transport: "h2".into(),
+        node: NodeId(1),
+        refused_wall_ms: 1,
+    });
+    sleep(Duration::from_secs(6)).await;
+    assert_eq!(fixture.lease_after(1).await, Some(10_000));
+    assert_eq!(
+        *handle.watch_applied().borrow(),
+        applied,
+        "nothing is proposed during the freeze"
+    );
+
+    fixture.commit(next_step(&fixture.mesh())).await;
+    assert_eq!(fixture.lease_after(20).await, None);
+    let running = fixture.loops.status().into_iter().filter(|status| status.running);
+    let mut running: Vec<&str> = running.map(|status| status.name).collect();
+    running.sort_unstable();
+    assert_eq!(
+        running,
+        ["bootstrap", "checkup", "describe", "keys", "refusals", "standing"]
+    );
+    let last = handle.view().cluster_trail(0, 10).unwrap().pop().unwrap().command;
+    assert!(matches!(last, cluster::Command::Note { note, .. } if note.reason.starts_with("1 refused: alice")));
+
+    fixture.hand_back().await;
+    assert_eq!(fixture.lease_after(1).await, Some(10_000));
+}
+
+#[tokio::test(start_paused = true)]
+async fn hand_over_does_not_end_the_lease_pause_after_a_cut() {
+    let fixture = Fixture::start().await;
+    let mesh = fixture.mesh();
+    fixture
+        .commit(Seize {
+            cluster: id("c1"),
+            epoch: Epoch(1025),
+            timeline: TimelineId(2),
+            from: mesh.term(),
+            voters: mesh.topology().unwrap().voters.version,
+            manual: true,
+        })
+        .await;
+    assert_eq!(fixture.lease_after(1).await, Some(0));
+    fixture.freeze().await;
+    fixture.commit(next_step(&fixture.mesh())).await;
+    fixture.hand_back().await;
+    assert_eq!(fixture.lease_after(9).await, Some(0));
+    assert_eq!(fixture.lease_after(4).await, Some(10_000));
+}
+
+#[tokio::test(start_paused = true)]
+async fn retention_compacts_up_to_a_hold_and_further_once_it_ends() {
+    let fixture = Fixture::start().await;
+    let held = fixture.mesh().position().revision;
+    let set = [
+        ("retention.history_revisions", 1),
+        ("retention.idempotency_key", 60_000),
+    ];
+    fixture
+        .commit(SetConfig {
+            set: set.map(|(name, value)| (name.to_owned(), value)).into(),
+            reset: Vec::new(),
+        })
+        .await;
+    for _ in 0..8 {
+        fixture.hold(Some(held)).await;
+        sleep(Duration::from_secs(12)).await;
+    }
+    assert_eq!(fixture.mesh().floor(), held);
+    fixture.hold(None).await;
+    sleep(Duration::from_secs(12)).await;
+    assert!(fixture.mesh().floor() > held);
+}
