@@ -4,7 +4,7 @@ use std::path::Path;
 
 use toml::de::DeTable;
 
-use super::document::{FormerKey, Place};
+use super::document::FormerKey;
 use super::*;
 
 fn parse(text: &str, environment: &[(&str, &str)]) -> Result<Config, Box<Invalid>> {

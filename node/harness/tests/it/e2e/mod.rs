@@ -47,6 +47,8 @@ mod partition;
 mod peers;
 mod rebalance;
 mod rebuilt;
+mod region_links;
+mod regions;
 mod released;
 mod rotation;
 mod scorer;

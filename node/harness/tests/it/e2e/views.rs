@@ -347,7 +347,9 @@ fn key(record: &Record) -> Key {
         Record::Config(_) => ("config", CONFIG),
         Record::Approval(approval) => ("approval", approval.id.as_str()),
         Record::Namespace(namespace) => ("namespace", namespace.id.as_str()),
-        Record::RebalancePlan(_) | Record::Rebalancer(_) => panic!("a kind that the watch did not ask for"),
+        Record::RebalancePlan(_) | Record::Rebalancer(_) | Record::Topology(_) => {
+            panic!("a kind that the watch did not ask for")
+        }
         Record::Shard(shard) => return ("shard".to_owned(), format!("{}/{}", shard.namespace, shard.shard)),
     };
     (kind.to_owned(), id.to_owned())

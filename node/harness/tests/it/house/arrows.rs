@@ -17,8 +17,12 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("api/records", &["proto", "statemachine", "api/input"]),
     ("api/quic", &[]),
     ("api/server", &["raft", "api/records", "api/quic"]),
+    ("replication", &["raft", "api/records"]),
     ("api/client", &["api/records", "api/quic"]),
-    ("node", &["controllers", "api/server", "api/quic", "raft/rocksdb"]),
+    (
+        "node",
+        &["controllers", "replication", "api/server", "api/quic", "raft/rocksdb"],
+    ),
     ("node/harness", &["api/client"]),
     ("cli", &["api/client"]),
     ("chaos", &["node", "raft", "statemachine", "api/client", "node/harness"]),

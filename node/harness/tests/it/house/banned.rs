@@ -34,6 +34,18 @@ const IMPURE: &[(&str, &str)] = &[
 /// `std::time::Duration` is a number, not a clock.
 const PURE: &[&str] = &["std::time::Duration"];
 
+/// Sources of time, randomness, order and IO that a simulation does not control.
+const UNSIMULATED: &[&str] = &[
+    "SystemTime",
+    "std::time::Instant",
+    "HashMap",
+    "HashSet",
+    "rand",
+    "std::fs",
+    "std::thread",
+    "tokio::net",
+];
+
 /// The one module that may name bincode, or the folder it has become.
 const CODEC: [&str; 2] = ["statemachine/src/codec.rs", "statemachine/src/codec/"];
 
@@ -64,6 +76,16 @@ pub fn impure(sources: &[File]) -> Vec<String> {
         }
     }
     complaints
+}
+
+pub fn unsimulated(sources: &[File]) -> Vec<String> {
+    let files = sources
+        .iter()
+        .filter(|file| file.path.starts_with("replication/src/") && !file.is_test());
+    let lines = files.flat_map(|file| UNSIMULATED.iter().flat_map(|name| found(file, name)));
+    lines
+        .map(|line| format!("{line} makes simulated runs differ"))
+        .collect()
 }
 
 pub fn outside_raft(sources: &[File]) -> Vec<String> {
@@ -110,6 +132,8 @@ fn planted_impurities_are_seen() {
 
 #[test]
 fn planted_names_outside_their_room_are_seen() {
+    let clock = File::new("replication/src/a.rs", "use std::time::{Duration, SystemTime};");
+    assert_eq!(unsimulated(&[clock]).len(), 1);
     assert_eq!(
         outside_raft(&[File::new("node/src/run.rs", "use openraft::Raft;\nuse rocksdb::DB;")]).len(),
         2

@@ -36,6 +36,16 @@ fn api_server_has_no_import_circle() {
 }
 
 #[test]
+fn replication_has_no_import_circle() {
+    none(&circles::complaints(&Tree::load().sources(), "replication/src"));
+}
+
+#[test]
+fn replication_uses_nothing_that_a_simulation_cannot_replace() {
+    none(&banned::unsimulated(&Tree::load().sources()));
+}
+
+#[test]
 fn the_pure_core_is_pure() {
     none(&banned::impure(&Tree::load().sources()));
 }
