@@ -20,10 +20,11 @@ use super::{
 
 /// Longer than a lease and the promises behind it.
 const BEYOND_LEASE: Duration = Duration::from_secs(7);
+const STORM_ROUNDS: usize = 5;
 const HOUR_MS: i64 = 3_600_000;
 
 #[derive(Debug, Clone, Copy)]
-enum Fault {
+pub(super) enum Fault {
     ActiveLoss,
     PassiveLoss,
     OneWayCuts,
@@ -32,11 +33,12 @@ enum Fault {
     ClockRates,
     WallClocks,
     RivalPromotions,
+    Storm,
     PowerLoss(Step),
 }
 
 impl Fault {
-    fn all() -> Vec<Self> {
+    pub fn all() -> Vec<Self> {
         let plain = [
             Self::ActiveLoss,
             Self::PassiveLoss,
@@ -48,6 +50,7 @@ impl Fault {
             Self::ClockRates,
             Self::WallClocks,
             Self::RivalPromotions,
+            Self::Storm,
         ];
         plain.into_iter().chain(Step::ALL.map(Self::PowerLoss)).collect()
     }
@@ -63,6 +66,7 @@ impl Fault {
             Self::ClockRates => "clock-rates",
             Self::WallClocks => "wall-clocks",
             Self::RivalPromotions => "rival-promotions",
+            Self::Storm => "storm",
             Self::PowerLoss(step) => return format!("power-loss@{}", step.name()),
         }
         .to_owned()
@@ -74,9 +78,8 @@ pub(super) fn layout(seed: u64) -> Layout {
     Layout([[1, 1, 0], [1, 1, 1], [3, 1, 0], [3, 3, 0], [1, 3, 1]][(seed % 5) as usize])
 }
 
-pub(super) fn play(world: &mut World) -> Result {
+pub(super) fn play(world: &mut World, mut faults: Vec<Fault>) -> Result {
     world.start_moving_shards()?;
-    let mut faults = Fault::all();
     faults.shuffle(&mut world.rng);
     for fault in faults {
         let active = world.observer.active();
@@ -121,6 +124,7 @@ impl World {
             Fault::ClockRates => self.race_lease(active, passive),
             Fault::WallClocks => self.skew_wall_clocks(active, passive),
             Fault::RivalPromotions => self.promote_all(active),
+            Fault::Storm => self.storm(passive),
             Fault::PowerLoss(step) => self.lose_power_at(step, active, passive),
         }
     }
@@ -236,6 +240,40 @@ impl World {
         calls
             .into_iter()
             .try_fold(false, |fired, call| Ok(self.join(call)?.is_err() || fired))
+    }
+
+    /// Interrupts a failover with overlapping cuts, power losses and promotions. Any of the promotions may be refused.
+    fn storm(&mut self, target: Region) -> Result<bool> {
+        let step = Step::ALL[self.rng.random_range(0..Step::ALL.len())];
+        let (mut calls, mut fired) = (vec![self.run_to(step, target)?], false);
+        for _ in 0..STORM_ROUNDS {
+            let mut regions = self.layout.regions();
+            regions.shuffle(&mut self.rng);
+            let [victim, candidate] = [regions[0], regions[1]].map(|region| self.layout.nodes(region));
+            match self.rng.random_range(0..6) {
+                0 | 1 => self.isolate(regions[0]),
+                2 => self.cut_one_way(&victim, &candidate),
+                3 => fired |= self.power_off(&victim),
+                4 => fired |= self.power_off(&candidate[..1]),
+                _ => fired |= self.power_off(&[Host::Witness]),
+            }
+            let promotions = [
+                Promotion::Planned,
+                Promotion::Lossless,
+                Promotion::Lossy,
+                Promotion::Lossy,
+            ];
+            let promotion = promotions[self.rng.random_range(0..promotions.len())];
+            calls.push(self.begin_promotion(regions[1], promotion)?);
+            self.pass_up_to(10)?;
+            if self.rng.random_ratio(2, 3) {
+                fired |= self.heal()?;
+                self.pass_up_to(1)?;
+            }
+        }
+        fired |= self.heal()?;
+        calls.into_iter().try_for_each(|call| self.join(call).map(drop))?;
+        Ok(fired)
     }
 
     fn lose_power_at(&mut self, step: Step, source: Region, target: Region) -> Result<bool> {

@@ -47,7 +47,7 @@ pub(super) struct Instruments {
     pub failure: Option<String>,
     /// The steps of seedings that the node has applied.
     pub seed_steps: Vec<Step>,
-    /// If set, the node finds a wrong digest on the replicated unit of this revision, once.
+    /// If set, the node finds a wrong digest on the replicated unit of this revision.
     pub wrong_digest_at: Option<Revision>,
 }
 
@@ -64,8 +64,8 @@ impl Instruments {
                     let BatchItem::Unit { unit, digest, .. } = item else {
                         continue;
                     };
-                    let is_hit = |at: &mut Revision| Unit::decode(unit).is_ok_and(|unit| unit.position.revision == *at);
-                    digest.0[0] ^= u8::from(self.wrong_digest_at.take_if(is_hit).is_some());
+                    let is_hit = |at: Revision| Unit::decode(unit).is_ok_and(|unit| unit.position.revision == at);
+                    digest.0[0] ^= u8::from(self.wrong_digest_at.is_some_and(is_hit));
                 }
             }
             _ => {}

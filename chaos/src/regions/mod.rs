@@ -88,7 +88,8 @@ impl Options {
     }
 
     fn layout(self) -> Layout {
-        self.scenario.map_or(faults::layout(self.seed), Scenario::layout)
+        self.scenario
+            .map_or(faults::layout(self.seed), |scenario| scenario.layout(self.seed))
     }
 }
 
@@ -111,7 +112,7 @@ pub fn run(options: Options) -> Result<Outcome> {
     let mut world = World::new(options.seed, options.layout(), options.plant)?;
     let played = world.set_up().and_then(|()| match options.scenario {
         Some(scenario) => scenario.play(&mut world),
-        None => faults::play(&mut world),
+        None => faults::play(&mut world, faults::Fault::all()),
     });
     let progress = verdict(&world, played.as_ref().err().map(AsRef::as_ref));
     let tails = world

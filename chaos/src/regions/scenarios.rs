@@ -12,6 +12,7 @@ use statemachine::{NodeId, Role};
 
 use super::{
     Result, ensure,
+    faults::{self, Fault},
     layout::{
         Host, Layout,
         Region::{self, East, South, West},
@@ -69,11 +70,14 @@ pub enum Scenario {
     TargetDestroyedThirdPromoted,
     /// The target fails right after an emergency promotion. The source reclaims the mesh without loss.
     SeizedTargetLost,
+    /// Three storms of overlapping faults and promotions, on the seed's layout.
+    Storms,
 }
 
 impl Scenario {
-    pub(super) fn layout(self) -> Layout {
+    pub(super) fn layout(self, seed: u64) -> Layout {
         Layout(match self {
+            Self::Storms => return faults::layout(seed),
             Self::FrozenLeaderLost
             | Self::ProposedEntrySurvives
             | Self::ProposedEntryLost
@@ -105,6 +109,7 @@ impl Scenario {
             Self::TargetDestroyed => target_destroyed(world, East),
             Self::TargetDestroyedThirdPromoted => target_destroyed(world, South),
             Self::SeizedTargetLost => seized_target_lost(world),
+            Self::Storms => faults::play(world, vec![Fault::Storm; 3]),
         }
     }
 }
@@ -135,6 +140,8 @@ fn planned(world: &mut World) -> Result {
 }
 
 fn emergency(world: &mut World) -> Result {
+    // Every prober asks its node at least once while the mesh is healthy.
+    world.pass(Duration::from_secs(2))?;
     world.isolate(East);
     let cut_at = clock::now();
     world.take_over(West)?;

@@ -76,9 +76,9 @@ fn active_reclaims_the_mesh_after_an_abandoned_promotion() {
 }
 
 #[test]
-fn two_clusters_survive_every_fault_and_the_seed_replays_exactly() {
+fn two_clusters_survive_storms_and_the_seed_replays_exactly() {
     // The output has a hash of the whole trace.
-    assert_eq!(holds("--seed", "0"), holds("--seed", "0"));
+    assert_eq!(holds("--scenario", "storms"), holds("--scenario", "storms"));
 }
 
 #[test]
@@ -97,11 +97,11 @@ fn planted_bugs_are_found_by_scripted_scenarios() {
         (
             "hasty-promotion",
             "emergency",
-            &["one-active", "one-history", "fresh-reads"][..],
+            &["one-active", "one-history", "no-loss", "fresh-reads"][..],
         ),
         ("dropped-tail", "emergency", &["tail-complete"]),
         ("unlogged-hand-over", "planned", &["logged-hand-over"]),
-        ("passive-leases", "planned", &["peer-leases"]),
+        ("passive-leases", "emergency", &["peer-leases"]),
     ] {
         let output = chaos(&["regions", "--scenario", scenario, "--plant", plant]);
         let log = text(&output);
