@@ -227,7 +227,12 @@ build_workspace() {
             say "the first build takes 15-25 minutes on two cores, most of it RocksDB (C++); later builds take seconds to minutes"
         fi
     fi
-    (cd "$ROOT" && cargo build --locked --release --workspace) || return 1
+    local cargo=(cargo)
+    if [[ -z ${ROCKSDB_LIB_DIR:-} ]]; then
+        # Only RocksDB's build reads this spelling of CXX. With plain CXX, aws-lc and its dependants would be built twice.
+        cargo=(env "MESHKIT_CXX=${CXX:-c++}" "CXX_$(cd "$ROOT" && rustc --print host-tuple)=$ROOT/scripts/unity-cxx.sh" cargo)
+    fi
+    (cd "$ROOT" && "${cargo[@]}" build --locked --release --workspace) || return 1
     keep_rocksdb
     if [[ -z ${ROCKSDB_LIB_DIR:-} ]]; then
         # Now rather than in the middle of the next command: links against the kept library, about a minute.
