@@ -31,20 +31,25 @@ fn root() -> PathBuf {
 }
 
 /// Change the mesh for good or take several people, so each is played by itself, in order and between checks: see
-/// [`super::approvals`], [`super::rotation`], [`super::rebalance`],
+/// [`super::approvals`], [`super::rotation`], [`super::rebalance`], [`super::regions`],
 /// [`super::backup`], [`super::growing`], [`super::upgrade`], [`super::flips`] and [`super::fitness`].
-const PLAYED_ELSEWHERE: [&str; 12] = [
+const PLAYED_ELSEWHERE: [&str; 17] = [
+    "add-a-region.md",
     "approve-a-change.md",
     "back-up-and-restore.md",
     "corrupt-node.md",
     "decommission-a-node.md",
     "disk-full.md",
+    "emergency-failover.md",
+    "failback.md",
     "grow-a-cluster.md",
+    "planned-failover.md",
     "rebalance-shards.md",
     "rebalancer-alerts.md",
     "recover-lost-quorum.md",
     "replace-a-node.md",
     "rotate-certificates-and-keys.md",
+    "split-histories.md",
     "upgrade-a-cluster.md",
 ];
 

@@ -1,0 +1,9 @@
+//! Replication and failover between regions, on the built programs (F1 to F9).
+
+mod drill;
+mod fleet;
+mod operator;
+mod partition;
+mod refusals;
+mod upgraded;
+mod writer;
