@@ -177,7 +177,7 @@ impl<'a> Target<'a> {
 
     /// Records a response, or rejects it if a superseded cluster gave it.
     pub(super) fn accept(&self, endpoint: &Endpoint, meta: &Meta) -> std::result::Result<(), Failed> {
-        if self.active.is_some() {
+        if self.scope == Scope::Active {
             let directory = &self.shared.directory;
             directory.update(|table| table.forget_if_standalone(endpoint));
             let table = directory.table();

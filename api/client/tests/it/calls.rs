@@ -406,7 +406,7 @@ async fn change_without_key_is_sent_to_next_node_if_closing_node_did_not_take_it
         .transfer_leadership(request)
         .await
         .expect("the next node's answer");
-    assert_eq!(next.asked().len(), 1);
+    assert_eq!(next.requests::<()>("TransferLeadership").len(), 1);
 }
 
 #[tokio::test]

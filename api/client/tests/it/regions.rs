@@ -256,6 +256,7 @@ async fn router_takes_the_epoch_from_progress() {
     let (regions, home) = learnt().await;
     let shard = v1::Shard {
         namespace: "orders".into(),
+        created_revision: 2,
         token: Some(v1::FencingToken {
             mesh_epoch: 1,
             shard_epoch: 3,
@@ -278,6 +279,7 @@ async fn router_takes_the_epoch_from_progress() {
         "GetNamespace",
         [Reply::ok(&v1::Namespace {
             shards: 1,
+            created_revision: 1,
             ..Default::default()
         })],
     );

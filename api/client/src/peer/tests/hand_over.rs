@@ -180,7 +180,8 @@ async fn only_a_slow_stop_overruns_stop_within_and_by_a_bounded_time() {
         (stalled, 25, 99, 32_500),
         (stalled, 5, 99, 9_500),
         (ended, 25, 99, 25_000),
-        (misses_leaving, 25, 2, 25_000),
+        // With 25 s, a heartbeat would be due at the instant at which the hand-over ends.
+        (misses_leaving, 26, 2, 26_000),
     ] {
         let peer = scripted_peer(script, s(flush)).1.stop_within(s(within));
         let signalled = Instant::now() + s(1);
