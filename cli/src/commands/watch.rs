@@ -13,7 +13,7 @@ use crate::{
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Only records of these kinds: peer, operation, cluster, config, approval, namespace,
-    /// shard. The kinds rebalance-plan, rebalancer and topology are shown only if they are named
+    /// shard. The kinds rebalance-plan and rebalancer are shown only if they are named
     #[arg(long = "kind", value_name = "KIND", value_delimiter = ',')]
     kinds: Vec<String>,
     /// Only what belongs to this cluster: its peers, and its descriptor

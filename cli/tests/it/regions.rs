@@ -64,6 +64,10 @@ fn emergency_dry_run() -> Reply {
     };
     let preview = v1::Preview {
         checks: vec![
+            preview::Check {
+                rule: "the cluster exists".into(),
+                ..passed("")
+            },
             passed("us-east cannot acknowledge writes: its lease ended 36 s ago"),
             passed("eu-west: 3 of 3 voters, no alarms"),
         ],
@@ -156,6 +160,7 @@ async fn stuck_hand_over_is_carried_while_waiting_and_by_a_repeated_promotion() 
         regions
             .west
             .says("GetOperation", [Reply::unavailable("not_active")])
+            .says("GetReplication", [Reply::ok(&outage())])
             .says("DeliverHandOver", [Reply::ok(&())])
             .says("GetCluster", [Reply::at(&west(State::Active, ""), 9)]);
         let take_over = async {

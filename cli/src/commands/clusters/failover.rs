@@ -61,10 +61,7 @@ where
     let answer = match client.call::<M>(request, options).await {
         Err(mut error) if app.format().is_table() && client.active_cluster().is_some() => {
             if let Some(preview) = error.take_preview() {
-                app.text(&format!(
-                    "Nothing was changed.\n{}",
-                    findings(&preview, app.streams.colour)
-                ))?;
+                app.text(&format!("Nothing was changed.\n{}", findings(&preview, app.look())))?;
             }
             return Err(error.into());
         }
@@ -170,7 +167,7 @@ fn show_dry_run(
     let role = if kind == Kind::Demote { "passive" } else { "active" };
     let position = position(answer.meta.revision, preview.epoch);
     app.line(&format!("Nothing was changed. {id} would become {role}{position}."))?;
-    app.text(&findings(&preview, app.streams.colour))?;
+    app.text(&findings(&preview, app.look()))?;
     if let Some(active) = active.filter(|active| preview.loss.is_some() && *active != id) {
         app.text(&format!("If {} is back soon, waiting loses nothing. ", clean(&active)))?;
     }

@@ -31,13 +31,24 @@ pub(super) async fn carry(
         Err(error) if error.code() == "not_found" => return Ok(None),
         Err(error) => return Err(error),
     };
+    let successor = client.in_cluster(&failover.to);
+    if successor
+        .get_replication(GetReplicationRequest {})
+        .await?
+        .message
+        .active
+        == failover.to
+    {
+        // The failover is slow, but the link has delivered the hand-over.
+        return Ok(None);
+    }
     let request = DeliverHandOverRequest {
         signed: hand_over.signed,
         reason: args.reason.clone(),
         ticket: args.ticket.clone(),
         ..DeliverHandOverRequest::default()
     };
-    client.in_cluster(&failover.to).deliver_hand_over(request).await?;
+    successor.deliver_hand_over(request).await?;
     Ok(Some(failover))
 }
 

@@ -5,14 +5,15 @@ use proto::v1::{
     preview::{Check, check::Verdict},
 };
 
-use crate::output::{clean, style};
+use crate::output::{Look, clean, style};
 
 /// Lays out the checks, the loss and the notes, each behind its label.
-pub fn findings(preview: &Preview, colour: bool) -> String {
-    let line =
-        |label: &str, paint, text: &str| format!("{}  {text}\n", style::paint(colour, paint, &format!("{label:<4}")));
+pub fn findings(preview: &Preview, look: Look) -> String {
+    let line = |label: &str, paint, text: &str| {
+        format!("{}  {text}\n", style::paint(look.colour, paint, &format!("{label:<4}")))
+    };
     let mut out = String::new();
-    for check in &preview.checks {
+    for check in preview.checks.iter().filter(|check| look.wide || !is_formality(check)) {
         let (label, paint) = match check.verdict() {
             Verdict::Passed => ("ok", style::GREEN),
             Verdict::Failed => ("FAIL", style::RED),
@@ -33,11 +34,17 @@ pub fn findings(preview: &Preview, colour: bool) -> String {
     out
 }
 
+/// Returns true for a passed check of the request itself, such as "the cluster exists". Only the wide format shows these.
+fn is_formality(check: &Check) -> bool {
+    let is_readiness = matches!(check.code.as_str(), "cluster_not_ready" | "cluster_lagging");
+    check.verdict() == Verdict::Passed && check.detail.is_empty() && !is_readiness
+}
+
 fn describe(check: &Check) -> String {
     let rule = &check.rule;
     match (check.measured.as_str(), check.limit.as_str(), check.detail.as_str()) {
         ("", _, "") => rule.clone(),
-        (measured, "", "") => format!("{rule}: {measured}"),
+        (measured, limit, "") if limit.is_empty() || limit == measured => format!("{rule}: {measured}"),
         (measured, limit, "") => format!("{rule}: {measured}, limit {limit}"),
         (_, _, detail) if check.verdict() == Verdict::Passed => detail.to_owned(),
         (_, _, detail) => format!("{rule}: {detail}"),
