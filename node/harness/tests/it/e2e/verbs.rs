@@ -25,6 +25,7 @@ use super::{
 
 mod driver;
 mod plans;
+mod replication;
 mod rows;
 mod shards;
 mod world;
@@ -403,6 +404,7 @@ fn request_for(rpc: &str, peer: &str) -> Value {
         "RollbackConfig" => json!({ "toRevision": 1 }),
         "ApplyCluster" => json!({ "id": peer, "owners": ["sre"] }),
         "PromoteCluster" | "DemoteCluster" => json!({ "id": peer, "confirm": peer }),
+        "Reseed" => json!({ "id": "dev-1", "confirm": "dev-1" }),
         "SetNamespacePolicy" => json!({ "id": peer, "policy": { "step": "90s" } }),
         "MoveShard" => json!({ "namespace": peer, "shard": 0, "to": peer }),
         _ if fields.contains("shard") => json!({ "namespace": peer, "shard": 0 }),

@@ -53,7 +53,7 @@ fn complete(method: &Method, row: &Row) {
     if let Rule::None(why) = row.rule {
         assert!(!why.is_empty(), "{}: no rule, and no reason", row.rpc);
     }
-    if !method.mutation {
+    if !method.mutation || row.refused_alone.is_some() {
         return;
     }
     assert_eq!(row.trails, Trails::Record, "{}", row.rpc);
@@ -110,6 +110,12 @@ pub fn run(world: &World<'_>) {
 }
 
 fn cases(world: &World<'_>, row: &Row, wire: Wire) {
+    if let Some(code) = row.refused_alone {
+        return try_case(world, || {
+            let came = call(world, row, wire, &(row.ask)(world), &[]);
+            refused(&name(row, wire, "without a second cluster"), &came, code);
+        });
+    }
     for case in [success, stale_etag, replay, rule, dry_run] {
         try_case(world, || case(world, row, wire));
     }

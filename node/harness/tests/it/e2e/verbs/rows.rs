@@ -6,7 +6,7 @@ use node_harness::wait_until;
 use serde_json::json;
 
 use super::{
-    plans, shards,
+    plans, replication, shards,
     world::{Ask, World},
 };
 use crate::e2e::world::{SOON, registration, unique};
@@ -56,6 +56,8 @@ pub struct Row {
     pub replay: Case,
     pub rule: Rule,
     pub dry_run: Case,
+    /// For a verb that needs a second cluster: the code that a mesh of one refuses it with. It replaces the other cases.
+    pub refused_alone: Option<&'static str>,
 }
 
 const READS: &str = "it reads, and changes nothing";
@@ -72,6 +74,7 @@ pub fn read(rpc: &'static str, ask: fn(&World<'_>) -> Ask) -> Row {
         replay: Case::Void(READS),
         rule: Rule::None(READS),
         dry_run: Case::Void(READS),
+        refused_alone: None,
     }
 }
 
@@ -85,6 +88,7 @@ pub fn command(rpc: &'static str, ask: fn(&World<'_>) -> Ask, rule: Rule) -> Row
         replay: Case::Runs,
         rule,
         dry_run: Case::Runs,
+        refused_alone: None,
     }
 }
 
@@ -106,10 +110,11 @@ fn aside(rpc: &'static str, ask: fn(&World<'_>) -> Ask, why: &'static str) -> Ro
         replay: Case::Void(why),
         rule: Rule::None(why),
         dry_run: Case::Refused(why),
+        refused_alone: None,
     }
 }
 
-fn nothing(_: &World<'_>) -> Ask {
+pub fn nothing(_: &World<'_>) -> Ask {
     Ask::new(json!({}), "")
 }
 
@@ -133,6 +138,7 @@ pub fn all() -> Vec<Row> {
         shards::shards(),
         approvals(),
         clusters(),
+        replication::rows(),
         settings(),
         members(),
         sessions(),
@@ -382,7 +388,7 @@ fn passive(world: &World<'_>) -> String {
     id
 }
 
-fn of_cluster(id: &str) -> Ask {
+pub fn of_cluster(id: &str) -> Ask {
     Ask::new(json!({ "id": id, "confirm": id }), format!("cluster/{id}"))
 }
 
