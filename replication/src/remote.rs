@@ -44,6 +44,16 @@ impl CallError {
     }
 }
 
+/// Removes " (os error 111)" from a message for operators. The words before it name the error.
+fn without_errno(mut why: String) -> String {
+    if let Some(start) = why.find(" (os error ")
+        && let Some(length) = why[start..].find(')')
+    {
+        why.replace_range(start..=start + length, "");
+    }
+    why
+}
+
 impl Context {
     /// Calls a cluster's leader on the control lane. The request may arrive more than once.
     pub async fn call(&self, to: &ClusterId, request: Request, deadline: Instant) -> Result<Response, CallError> {
@@ -129,7 +139,7 @@ impl Context {
         let payload = match timeout_at(deadline, self.link.call(to, payload, deadline)).await {
             Ok(Ok(payload)) => payload,
             Ok(Err(LinkError::Refused(why))) => return Err(Refusal::Connection(why).into()),
-            Ok(Err(LinkError::Unreachable(why))) => return Err(CallError::Unreachable(why)),
+            Ok(Err(LinkError::Unreachable(why))) => return Err(CallError::Unreachable(without_errno(why))),
             Err(_) => return Err(CallError::Unreachable(format!("{address} did not respond in time"))),
         };
         let frame = Frame::<Response>::decode(&payload)?;

@@ -276,9 +276,14 @@ impl Builder<'_> {
         if let Some(failover) = self.mesh().failover() {
             return Some(format!("mesh operations get {}", failover.operation));
         }
+        // A cluster that responds to probes but does not fetch knows the reason.
+        let responds = |row: &Row| {
+            let silence = row.id.parse().ok().and_then(|id| self.silence(&id));
+            silence.is_some_and(|age| age <= CONTACT_TIMEOUT)
+        };
         if let Some(row) = rows
             .iter()
-            .find(|row| row.link == LinkState::Down.word() && row.id != own.as_str())
+            .find(|row| row.link == LinkState::Down.word() && row.id != own.as_str() && responds(row))
         {
             return Some(format!("mesh replication status --in-cluster {}", row.id));
         }

@@ -75,6 +75,11 @@ async fn lag_of_a_cut_off_passive_is_a_bound_that_survives_leader_changes() {
     let from_follower = world.nodes[&("b", 2)].replication.status(crate::world::soon()).await;
     assert_eq!(from_follower.next, "mesh clusters promote b --emergency --dry-run");
 
+    assert_eq!(
+        world.leader("a").replication.local_status().next,
+        "mesh replication watch"
+    );
+
     for stopped in [None, Some("a"), Some("b")] {
         if let Some(name) = stopped {
             world.stop(name, world.leader(name).raft.node().0).await;

@@ -61,8 +61,8 @@ pub struct Wires {
     pub damage: (usize, &'static str),
     /// True if the link has no delay.
     pub instant: bool,
-    /// A digest that is changed in the next response that carries it.
-    pub wrong_digest: Option<Hash>,
+    /// Each entry changes this digest in one response that carries it.
+    pub wrong_digests: Vec<Hash>,
     /// Directions in which packets are dropped. The witness is `w`.
     pub cuts: BTreeSet<(ClusterId, ClusterId)>,
     pub witnesses: BTreeMap<String, Witness>,
@@ -142,7 +142,7 @@ impl Link for Port {
                 .round_trip(&far, handle.exchange(&self.own, payload, deadline))
                 .await
                 .to_vec();
-            self.wires.lock().wrong_digest.take_if(|digest| {
+            self.wires.lock().wrong_digests.pop_if(|digest| {
                 let at = response.windows(16).position(|bytes| *bytes == digest.0[8..24]);
                 at.inspect(|at| response[*at] ^= 1).is_some()
             });
