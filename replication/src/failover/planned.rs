@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{Failover, rejection};
 use crate::fencing::{RETRY_PAUSE, step_deadline, unexpected_response};
-use crate::stream::LinkState;
+use crate::stream::Interruption;
 use crate::wire::fencing::{Request, Response};
 
 /// The actor of the controller's commands is `system:failover`.
@@ -132,6 +132,25 @@ impl Failover {
 
     /// Waits until the successor has committed a position, and returns the digest of its state.
     async fn await_successor(&self, to: &ClusterId, position: Position, deadline: Instant) -> Result<Hash, String> {
+        tokio::select! {
+            biased;
+            why = self.stream_broken(to) => Err(format!("cannot hand over to {to}: {why}")),
+            result = self.poll_successor(to, position, deadline) => result,
+        }
+    }
+
+    /// Returns once a cluster cannot resume from its position. One whose digest differs asks to be seeded again.
+    async fn stream_broken(&self, to: &ClusterId) -> Interruption {
+        loop {
+            let progress = self.fencing.stream.progress(to);
+            match progress.and_then(|progress| progress.interruption) {
+                Some(Interruption::Down(_)) | None => sleep(RETRY_PAUSE / 2).await,
+                Some(interruption) => return interruption,
+            }
+        }
+    }
+
+    async fn poll_successor(&self, to: &ClusterId, position: Position, deadline: Instant) -> Result<Hash, String> {
         let (party, mut obstacle) = (Voter::Cluster(to.clone()), "the deadline has passed".to_owned());
         while Instant::now() < deadline {
             let pause_end = Instant::now() + RETRY_PAUSE;
@@ -154,15 +173,6 @@ impl Failover {
                 Ok(Response::Probe(_) | Response::Inspect(_)) => unexpected_response(&party),
                 Err(why) => why,
             };
-            // A successor whose digest differs refuses the unit, and asks to be seeded again.
-            let interruption = self
-                .fencing
-                .stream
-                .progress(to)
-                .and_then(|progress| progress.interruption);
-            if let Some(interruption) = interruption.filter(|interruption| interruption.link() != LinkState::Down) {
-                return Err(format!("cannot hand over to {to}: {interruption}"));
-            }
             sleep_until(pause_end).await;
         }
         Err(format!(

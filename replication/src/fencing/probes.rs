@@ -192,6 +192,11 @@ impl Fencing {
             self.ctx.raft.propose_cluster(vote, deadline).await?;
             // Another leader may have given a promise between the decision and the commit.
             self.check_raft_term(raft_term)?;
+            // A slow `Seize` of this cluster may also have committed in between.
+            let term = self.ctx.raft.view().state().mesh.term();
+            if reply.cluster.as_ref().is_some_and(|before| before.claim.term != term) {
+                return Err(Error::unavailable("the cluster's term changed during its vote"));
+            }
             tracing::info!(candidate = %claim.cluster, %epoch, "voted for a new epoch");
         }
         Ok(reply)

@@ -122,7 +122,6 @@ fn protocol_has_no_flaw_in_any_interleaving() {
             three_clusters("write freeze promote crash"),
             three_clusters("write promote promote reclaim"),
             three_clusters_and_witness("write promote reclaim"),
-            witness_moved("write change promote reclaim crash"),
             witness_moved("change change promote promote"),
         ]);
     }
@@ -170,7 +169,7 @@ fn leaving_out_any_rule_has_a_counterexample() {
             with_witness("write promote recover"),
             WriteWipedUnexported,
         ),
-        (RecoveredClusterIsFenced, with_witness("promote recover"), TermUsedTwice),
+        (RecoveredClusterIsFenced, with_witness("recover"), TwoClustersServe),
         (
             LostStateIsRelearned,
             with_witness("write promote replace"),

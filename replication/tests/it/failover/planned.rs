@@ -218,3 +218,35 @@ async fn demotion_picks_the_ready_cluster_with_the_lowest_priority_number() {
     }
     assert_refused(world.preflight("a", None, "valid").await, "last_active_cluster", "`a`");
 }
+
+#[tokio::test(start_paused = true)]
+async fn other_digest_at_the_freeze_rolls_back_and_seeds_the_successor_again() {
+    let world = World::witnessed(1).await;
+    let operation = world.fail_over_until("a", "b", "frozen").await;
+    // The stream fetches a refused unit three times before it asks for a seed.
+    world.wires.lock().wrong_digests = vec![world.state("a").mesh.digest(); 3];
+    let ended = world.ended("a", &operation).await;
+    assert!(
+        ended.state == OperationState::Failed && ended.detail.contains("seed"),
+        "{ended:?}"
+    );
+    world.level("a", "b").await;
+    assert_eq!(world.seeds("b"), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn failback_over_a_blocked_stream_is_refused_as_lagging() {
+    let world = World::manual(1, &["b"]).await;
+    world.set("failover.lag_max", 1000).await;
+    let operation = world.fail_over_until("a", "b", "frozen").await;
+    world.ended("b", &operation).await;
+    world.level("b", "a").await;
+    world.cut("b", "a");
+    world.write("b", 7).await;
+    sleep(secs(3) / 2).await;
+    assert_refused(
+        world.preflight("b", Some("a"), "valid").await,
+        "cluster_lagging",
+        "7 revisions behind",
+    );
+}

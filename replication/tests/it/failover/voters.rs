@@ -6,7 +6,9 @@ use crate::world::{World, secs};
 
 #[tokio::test(start_paused = true)]
 async fn voter_changes_and_a_wrong_witness_address_never_stop_the_mesh() {
-    let world = World::leased(1, &[]).await;
+    let world = World::single(1).await;
+    world.describe("a").await;
+    world.edit("a", |spec| spec.fencing = Fencing::Lease).await;
     let status = || world.leader("a").replication.local_status();
     let changes = async {
         world.set_witness("typo:1").await;

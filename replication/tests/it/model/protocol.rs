@@ -347,7 +347,9 @@ impl Model {
         let voters = state.sites[cluster].head().voters;
         let unilateral = bid == Bid::Seize && self.is_unilateral(voters);
         require(unilateral || voters.accept(votes))?;
-        require(claim == state.claim(cluster) || !self.keeps(Rule::SeizeIsConditional))?;
+        let site = &state.sites[cluster];
+        let is_highest = epoch >= site.stored_vote && site.fence.is_none_or(|fence| epoch > fence.term.epoch);
+        require((claim == state.claim(cluster) && is_highest) || !self.keeps(Rule::SeizeIsConditional))?;
         require(bid == Bid::Seize || state.is_active(cluster))?;
         mint(state, cluster, first_term(epoch), cluster, bid == Bid::Reclaim);
         let site = &mut state.sites[cluster];
