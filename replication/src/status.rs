@@ -193,7 +193,10 @@ impl Builder<'_> {
         if let Some(interruption) = &interruption {
             interruption.link().word().clone_into(&mut row.link);
             // A passive cluster without a source may still take over in an emergency.
-            row.can_take_over &= is_own;
+            let active_silence = self.active.as_ref().and_then(|active| self.silence(active));
+            let is_emergency =
+                interruption.link() == LinkState::Down || active_silence.is_none_or(|age| age > CONTACT_TIMEOUT);
+            row.can_take_over &= is_own && is_emergency;
             if !row.can_take_over
                 && (interruption.link() != LinkState::Down || enrolled.is_none() || row.why.is_empty())
             {

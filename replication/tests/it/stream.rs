@@ -78,6 +78,12 @@ async fn units_and_seeds_stay_within_the_bandwidth_cap() {
             1 => world.write("a", 1500).await,
             _ => world.leader("b").replication.reseed(soon()).await.unwrap().unwrap(),
         }
+        for side in ["a", "b"].into_iter().filter(|_| seeds == 2) {
+            world
+                .until(5, "the start of the seeding", || world.row(side, "b").link == "seeding")
+                .await;
+            assert!(!world.row(side, "b").can_take_over);
+        }
         world.until(60, "the seeding", || world.seeds("b") == seeds).await;
         world.level("a", "b").await;
         let share = (sent(&world) - before) as f64 / began.elapsed().as_secs_f64() / CAP as f64;
