@@ -280,7 +280,7 @@ settings! {
         replication_hold_ms: "replication.hold", Milliseconds, 86_400_000 in 0..=2_592_000_000,
             "The time for which history is held for a passive cluster that is away.";
         replication_bandwidth: "replication.bandwidth", Count, 33_554_432 in 65_536..=10_737_418_240,
-            "The most bytes per second that replication sends.";
+            "The most bytes per second that replication sends to each passive cluster.";
         failover_lag_max_ms: "failover.lag_max", Milliseconds, 5_000 in 100..=600_000,
             "The largest lag of the successor at which a planned failover begins.";
     }

@@ -114,7 +114,7 @@ macro_rules! regions {
             detail: format!(
                 "cannot promote cluster `{cluster}` in an emergency: `{active}` was still active {silent_ms} ms ago"
             ),
-            hint: format!("run a planned failover with `mesh clusters promote {cluster}`, or stop `{active}` first"),
+            hint: format!("run `mesh clusters promote {cluster} --confirm {cluster}`, or stop `{active}` first"),
             measure: (format!("silent for {silent_ms} ms"), format!("{needed_ms} ms")),
         }
 
