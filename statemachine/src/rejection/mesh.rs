@@ -130,7 +130,7 @@ macro_rules! mesh {
                 to.word()
             ),
             hint: match to {
-                ClusterPhase::Active => format!("`mesh clusters promote {cluster}`"),
+                ClusterPhase::Active => format!("`mesh clusters promote {cluster} --confirm {cluster}`"),
                 ClusterPhase::Passive | ClusterPhase::Draining | ClusterPhase::Maintenance => {
                     "`apply` moves a cluster between passive and maintenance only".to_owned()
                 }
