@@ -69,7 +69,8 @@ fn changes(record: &AuditRecord) -> impl Iterator<Item = Applied> {
             | audit_record::record::Record::Namespace(_)
             | audit_record::record::Record::Shard(_)
             | audit_record::record::Record::RebalancePlan(_)
-            | audit_record::record::Record::Rebalancer(_) => None,
+            | audit_record::record::Record::Rebalancer(_)
+            | audit_record::record::Record::Topology(_) => None,
         }
     };
     let peers = record.changes.iter().filter(|change| change.kind == "peer");

@@ -97,7 +97,7 @@ pub fn unit_digest(message: &v1::WatchMessage) -> u64 {
 fn unit_of(record: &AuditRecord) -> Option<Unit> {
     let changes = record.changes.iter().filter_map(|change| {
         // A watch sends these kinds only if it names them.
-        if matches!(change.kind.as_str(), "rebalance-plan" | "rebalancer") {
+        if matches!(change.kind.as_str(), "rebalance-plan" | "rebalancer" | "topology") {
             return None;
         }
         let form = match (&change.before, &change.after) {
@@ -327,6 +327,7 @@ fn version(revision: u64, form: Option<&Form>) -> Version {
         Some(Form::Shard(one)) => (one.version, one.etag.clone(), Some(journal::digest(one))),
         Some(Form::RebalancePlan(one)) => (one.version, one.etag.clone(), Some(journal::digest(one))),
         Some(Form::Rebalancer(one)) => (one.version, one.etag.clone(), Some(journal::digest(one))),
+        Some(Form::Topology(one)) => (one.version, one.etag.clone(), Some(journal::digest(one))),
         None => (0, String::new(), None),
     };
     Version {
