@@ -28,6 +28,17 @@ pub trait ClientCertificates: Send + Sync + 'static {
     fn trusts(&self, uri: &str, chain: &[Vec<u8>]) -> bool;
 }
 
+/// Returns true if a request with this proof may be forwarded between clusters.
+///
+/// A certificate chain is public, so it is worth only the forwarding node's word. A cluster cannot check that a node of
+/// another cluster is still a member there. Tokens and sessions are secrets of the caller.
+pub(crate) fn crosses_clusters(proof: Proof) -> bool {
+    match proof {
+        Proof::Jwt | Proof::Session => true,
+        Proof::Certificate | Proof::Loopback => false,
+    }
+}
+
 /// The header's value for a client's certificate. None where no header can carry it.
 pub(crate) fn encode(identity: &PeerIdentity) -> Option<HeaderValue> {
     let chain = std::iter::once(&identity.certificate).chain(&identity.intermediates);

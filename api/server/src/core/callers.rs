@@ -37,7 +37,7 @@ impl Core {
         (member && is_current).then_some(identity)
     }
 
-    /// Returns the node of another enrolled cluster that a connection comes from.
+    /// Returns the node of another enrolled cluster that a connection comes from. That cluster may have removed it.
     pub(crate) fn remote_node(&self, conn: &raft::env::ConnInfo, now_s: u64) -> Option<NodeIdentity> {
         let node = self.auth.mesh_node(conn, now_s)?;
         let is_enrolled = self.handle.view().state().mesh.enrolled(&node.cluster).is_some();

@@ -56,6 +56,11 @@ impl Pipeline {
             if let Some((via, hop)) = sender {
                 let forwarded = forwarded::Forwarded::decode(&value)
                     .ok_or_else(|| Error::invalid(forwarded::HEADER, "not of a form that this node reads"))?;
+                if hop == Hop::Cluster && !carried::crosses_clusters(forwarded.principal.proof) {
+                    self.core.metrics.forged.inc();
+                    let why = "cannot accept a request forwarded by another cluster: it has no token or session";
+                    return Err(Error::new(Code::Unauthenticated, why));
+                }
                 if forwarded.principal.expires_s.is_some_and(|end| end <= now_s) {
                     return Err(Error::new(
                         Code::CredentialExpired,

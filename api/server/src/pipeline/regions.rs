@@ -22,7 +22,12 @@ use super::{
     context::RequestContext,
     forwarder::{Destination, Forwarder},
 };
-use crate::{Error, auth::Proof, core::routing, wire::headers};
+use crate::{
+    Error,
+    auth::{Proof, carried},
+    core::routing,
+    wire::headers,
+};
 
 /// Time to connect to one node of another cluster before the next one is tried.
 pub(super) const CONNECT_WITHIN: Duration = Duration::from_millis(1_500);
@@ -59,7 +64,7 @@ impl Pipeline {
     /// Returns the cluster to forward the request to, or `None` if this one serves it.
     ///
     /// # Errors
-    /// `not_active`, if only the active cluster can serve it and the caller has to go there.
+    /// `not_active`, if only another cluster can serve it and the caller has to go there.
     pub(super) async fn serving_cluster(
         &self,
         context: &RequestContext<'_>,
@@ -72,9 +77,13 @@ impl Pipeline {
             let view = self.core.handle.view();
             caller.hop.is_none() && *to != self.core.cluster && !routing::addresses(&view.state().mesh, to).is_empty()
         };
+        let may_cross = carried::crosses_clusters(caller.principal.proof);
         if let Some(named) = named {
             // The service refuses a cluster that is unknown here.
-            return Ok(ClusterId::new(&named).ok().filter(may_forward));
+            return match ClusterId::new(&named).ok().filter(may_forward) {
+                Some(other) if !may_cross => Err(self.refer_to(&other)),
+                other => Ok(other),
+            };
         }
         if !self.core.is_standby() || !needs_active(method, &head.headers)? {
             return Ok(None);
@@ -84,9 +93,18 @@ impl Pipeline {
         };
         // A browser's cookie is valid for this node's address only.
         let is_browser = caller.principal.proof == Proof::Session || method.action == "sessions.begin";
-        let forwards = is_browser || headers::forward(&head.headers)?;
+        let forwards = (is_browser || headers::forward(&head.headers)?) && may_cross;
         let active = ClusterId::new(&refusal.problem().active_cluster).ok();
         active.filter(|to| forwards && may_forward(to)).map(Some).ok_or(refusal)
+    }
+
+    /// Builds the refusal of a request that names another cluster and cannot be forwarded there.
+    fn refer_to(&self, id: &ClusterId) -> Error {
+        let endpoints = routing::endpoints(&self.core.handle.view().state().mesh, id);
+        let detail = format!("cannot forward the request to cluster `{id}`: it has no token or session");
+        Error::new(Code::NotActive, detail)
+            .hint(format!("send it to a node of `{id}`: {}", endpoints.join(", ")))
+            .with(|problem| problem.endpoints = endpoints)
     }
 
     /// Forwards a request to the first node of a cluster that accepts a connection. That node passes it on to its leader.

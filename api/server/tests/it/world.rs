@@ -292,11 +292,18 @@ impl World {
                 pem_keys: vec![("key.pem".into(), pem.into_bytes())],
                 ..JwtConfig::default()
             }),
-            bindings: vec![Binding {
-                matches: "spiffe://m1/client/ci".into(),
-                subject: "ci".into(),
-                scopes: vec![OPERATE.into()],
-            }],
+            bindings: vec![
+                Binding {
+                    matches: "spiffe://m1/client/ci".into(),
+                    subject: "ci".into(),
+                    scopes: vec![OPERATE.into()],
+                },
+                Binding {
+                    matches: "spiffe://m1/client/sre".into(),
+                    subject: "sre".into(),
+                    scopes: vec![ADMIN.into()],
+                },
+            ],
             token_bytes_max: 8192,
             ..AuthConfig::default()
         }

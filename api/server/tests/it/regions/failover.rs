@@ -9,7 +9,9 @@ use statemachine::{
     cluster::{self, FenceCause},
 };
 
-use super::{DRY_RUN, FORWARD, KEY, LOCAL, commit, get, pair, peer, post, post_as, replicate, seed, set, soon};
+use super::{
+    DRY_RUN, FORWARD, KEY, LOCAL, commit, get, pair, peer, post, post_as, replicate, routing_of, seed, set, soon,
+};
 use crate::{
     sessions::Browser,
     watches::Events,
@@ -280,6 +282,8 @@ async fn reseed_drops_cut_history_from_watches_and_its_tail_imports_once() {
         .unwrap();
     let end = watch.happens().await.data;
     assert_eq!((&end["activeCluster"], &end["epoch"]), (&json!("c2"), &json!(1026)));
+    let table = routing_of(&a).await;
+    assert_eq!((&*table.active, table.epoch, table.revision), ("c2", 1026, 0));
 
     // The revision of `c1` goes back by one.
     seed(&b, &a).await;

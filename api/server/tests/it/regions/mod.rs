@@ -6,11 +6,14 @@ mod passive;
 
 use std::time::Duration;
 
+use prost::Message as _;
+use proto::v1;
 use serde_json::{Value, json};
 use statemachine::{
     Batch, BatchItem, Command, EnrollCluster, NodeId, Origin, Outcome, RecordProgress, Request, Stamp, cluster,
 };
 use tokio::time::Instant;
+use tonic::metadata::MetadataMap;
 
 use crate::world::{ADMIN, Answer, World};
 
@@ -130,6 +133,11 @@ async fn replicate(from: &World, to: &World) {
 
 async fn get(world: &World, path: &str, headers: &[(&str, &str)]) -> Answer {
     world.with(ADMIN, "GET", path, None, headers).await
+}
+
+async fn routing_of(world: &World) -> v1::Routing {
+    let headers = MetadataMap::from_headers(get(world, "/meshkit/peers", &[("mesh-routing", "0")]).await.headers);
+    v1::Routing::decode(headers.get_bin("mesh-routing-bin").unwrap().to_bytes().unwrap()).unwrap()
 }
 
 /// Sends a POST of the admin `alice` to the leader.

@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use prost::Message as _;
-use proto::{methods, v1};
+use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
+use proto::methods;
 use serde_json::{Value, json};
 use statemachine::{ChangeVoters, SettleVoters};
-use tonic::metadata::MetadataMap;
 
-use super::{FORWARD, LOCAL, commit, get, introduce, pair, peer, post, post_as, replicate, set};
+use super::{DRY_RUN, FORWARD, LOCAL, commit, get, introduce, pair, peer, post, post_as, replicate, routing_of, set};
 use crate::{
     presence::beat,
     sessions::Browser,
@@ -92,8 +91,7 @@ async fn unseeded_cluster_reports_on_itself_but_shows_no_mesh() {
 async fn routing_table_goes_to_authenticated_clients_with_another_version() {
     let (a, b) = pair(1, 1).await;
     let ask = [("mesh-routing", "0")];
-    let refused = MetadataMap::from_headers(get(&b, "/meshkit/peers", &ask).await.headers);
-    let table = v1::Routing::decode(refused.get_bin("mesh-routing-bin").unwrap().to_bytes().unwrap()).unwrap();
+    let table = routing_of(&b).await;
     assert_eq!((&*table.active, &*table.answered_by, table.epoch), ("c1", "c2", 1));
     assert_eq!(table.clusters[1].endpoints, ["https://c2-1:1"]);
     for answer in [
@@ -110,14 +108,11 @@ async fn routing_table_goes_to_authenticated_clients_with_another_version() {
 }
 
 #[tokio::test]
-async fn forwarding_between_regions_keeps_token_certificate_and_session_callers() {
+async fn forwarding_between_regions_keeps_token_and_session_callers() {
     let (a, b) = pair(3, 1).await;
     post_as("bob", &b, "/meshkit/peers", &peer("p1"), &[FORWARD])
         .await
         .expect(200);
-    let mut request = b.request(ADMIN, "POST", "/meshkit/peers", Some(peer("p2")), &[FORWARD]);
-    request.headers_mut().remove("authorization");
-    b.h1(1, Some("spiffe://m1/client/ci"), request).await.expect(200);
     let browser = Browser::sign_in(&b, 1, ADMIN).await;
     replicate(&a, &b).await;
     a.register("p3").await;
@@ -129,7 +124,54 @@ async fn forwarding_between_regions_keeps_token_certificate_and_session_callers(
         .iter()
         .map(|item| &item["actor"])
         .collect();
-    assert_eq!(actors, ["bob", "ci", "alice"]);
+    assert_eq!(actors, ["bob", "alice"]);
+}
+
+#[tokio::test]
+async fn certificate_caller_gets_the_endpoints_of_the_serving_cluster() {
+    let (a, b) = pair(1, 1).await;
+    let emergency = json!({ "emergency": true, "confirm": "c2" });
+    let reseed = methods::by_action("replication.reseed")
+        .unwrap()
+        .http
+        .template
+        .text
+        .replace("{id}", "c2");
+    for (other, serving, path, body) in [
+        (&b, &a, "/meshkit/peers", peer("p1")),
+        (&a, &b, "/meshkit/clusters/c2:promote", emergency),
+        (&a, &b, &reseed, json!({ "confirm": "c2" })),
+    ] {
+        let send = async |world: &World| {
+            let mut request = world.request(ADMIN, "POST", path, Some(body.clone()), &[FORWARD, DRY_RUN]);
+            request.headers_mut().remove("authorization");
+            world.h1(1, Some("spiffe://m1/client/sre"), request).await
+        };
+        let problem = send(other).await.refused(503, "not_active");
+        let endpoint = json!(format!("https://{}-1:1", serving.cluster));
+        assert!(
+            problem["endpoints"].as_array().unwrap().contains(&endpoint),
+            "{problem}"
+        );
+        send(serving).await.expect(200);
+    }
+}
+
+#[tokio::test]
+async fn forwarded_certificate_counts_only_from_a_member_of_this_cluster() {
+    let (a, _) = pair(1, 1).await;
+    let caller = json!({ "subject": "ci", "proof": "certificate", "transport": "h1", "address": "127.0.0.1:1" });
+    let caller = BASE64_URL_SAFE_NO_PAD.encode(caller.to_string());
+    let headers = [
+        ("mesh-forwarded", &*caller),
+        ("mesh-forwarded-certificate", "spiffe://m1/client/ci"),
+    ];
+    for (cluster, status) in [("c1", 200), ("c2", 401)] {
+        let mut request = a.request(ADMIN, "GET", "/meshkit/peers", None, &headers);
+        request.headers_mut().remove("authorization");
+        let node = format!("spiffe://m1/cluster/{cluster}/node/1");
+        a.h1(1, Some(&node), request).await.expect(status);
+    }
 }
 
 #[tokio::test]
