@@ -88,6 +88,9 @@ pub enum Denial {
     /// A promise to another cluster lasts, or may last, this much longer.
     #[error("its promise to another cluster lasts {} ms longer", .0.as_millis())]
     Promised(Duration),
+    /// The voter is a cluster whose history does not describe the caller.
+    #[error("it has no descriptor of this cluster")]
+    NoDescriptor,
 }
 
 /// The state of one voter. The caller stores `known` before it passes a promise or a vote on.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use proto::v1::{self, replication_status::Cluster as Row};
 use raft::View;
 use statemachine::cluster::FenceCause;
+use statemachine::record::ClusterPhase;
 use statemachine::{ClusterId, MeshState, Role, Term};
 
 use crate::context::Context;
@@ -205,7 +206,13 @@ impl Builder<'_> {
                 row.why = format!("{}; {interruption}", row.why);
             }
         }
-        (row, interruption)
+        // A retired region is expected to be down, so it calls for no command.
+        let is_retired = self
+            .mesh()
+            .cluster(id)
+            .is_some_and(|cluster| cluster.state == ClusterPhase::Maintenance);
+        let is_expected = is_retired && !is_own && row.link == LinkState::Down.word();
+        (row, interruption.filter(|_| !is_expected))
     }
 
     fn measure_own(&self, row: &mut Row) -> Option<Interruption> {

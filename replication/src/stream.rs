@@ -12,6 +12,7 @@ mod lag;
 mod seeding;
 mod source;
 mod summary;
+mod superseded;
 mod upstream;
 
 use std::sync::Arc;

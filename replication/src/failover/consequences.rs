@@ -57,6 +57,9 @@ impl Failover {
             Authority::Voters(_) => assessment.pass(OLD_ACTIVE_STOPPED, "active_still_alive", lease_end(candidacy)),
             Authority::ManualFencing | Authority::Override => assessment.note(self.manual_warning(poll)),
         }
+        if candidacy.authority == Authority::Override {
+            assessment.note(format!("afterwards, promote no other cluster in any mode until it has contact with {own}: both would take writes"));
+        }
         // A degraded cluster is better than none, so its health refuses nothing.
         let health = self.fencing.cluster_report(state).health;
         match health.is_good() {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use raft::Error;
 use statemachine::cluster::{self, FenceCause};
-use statemachine::record::Voter;
+use statemachine::record::{ClusterPhase, Voter};
 use statemachine::{ChangeVoters, Command, Reclaim, Role, SettleVoters, Stamp, State, TimelineId};
 use tokio::time::sleep;
 
@@ -128,13 +128,22 @@ impl Fencing {
     }
 }
 
-/// Returns true if no other cluster exists, or if a whole round of probes had a reply and showed no newer term.
+/// Returns true if no other cluster exists, or if a whole round of probes showed no newer term.
+///
+/// The round needs a reply, unless all other clusters are in maintenance.
 fn is_unchallenged(session: &Session, state: &State, parties: &BTreeSet<Voter>) -> bool {
     let is_finished = parties.iter().all(|party| session.contacts.contains_key(party));
     let mut replies = session.contacts.values().filter_map(|contact| contact.reply.as_ref());
     let has_reply = replies.any(|(reply, _)| reply.cluster.is_some() || reply.voter.informed);
     let is_newest = session.elector.ballot.known.term == state.mesh.term();
-    is_newest && (!state.mesh.is_replicated() || (is_finished && has_reply))
+    let needs_reply = parties.iter().any(|party| match party {
+        Voter::Cluster(id) => state
+            .mesh
+            .cluster(id)
+            .is_none_or(|other| other.state != ClusterPhase::Maintenance),
+        Voter::Witness(_) => false,
+    });
+    is_newest && (!state.mesh.is_replicated() || (is_finished && (has_reply || !needs_reply)))
 }
 
 /// Returns the sets whose majorities a reclaim needs, if some voter has voted above the active cluster's epoch.

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use raft::Error;
 use statemachine::record::Voter;
-use statemachine::{ClusterId, Role, Stamp, cluster};
+use statemachine::{ClusterId, Role, Stamp, State, cluster};
 use tokio::time::{Instant, sleep_until};
 
 use super::session::Grant;
 use super::{Fencing, step_deadline};
-use crate::ballot::{Claim, LEASE};
+use crate::ballot::{Claim, Denial, LEASE};
 use crate::wire;
-use crate::wire::fencing::{ClusterReport, Motion, Probe, ProbeReply, Request, Response};
+use crate::wire::fencing::{ClusterReport, Motion, Probe, ProbeReply, Request, Response, VoterReport};
 
 /// Time between probes.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -103,14 +103,11 @@ impl Fencing {
                 self.extend_lease(session, state, now);
             }
         });
-        if let (
-            Voter::Cluster(id),
-            Ok(ProbeReply {
-                cluster: Some(report), ..
-            }),
-        ) = (party, &result)
-        {
-            self.share_with_stream(id, report);
+        if let Ok(reply) = &result {
+            self.share_term(&reply.voter);
+            if let (Voter::Cluster(id), Some(report)) = (party, &reply.cluster) {
+                self.share_with_stream(id, report);
+            }
         }
         self.probed.send_replace(());
         recorded.map_err(|error| error.to_string()).and(result)
@@ -154,6 +151,7 @@ impl Fencing {
             return Err(Error::unavailable(wire::Refusal::WrongSender(from.clone()).to_string()));
         }
         let raft_term = self.confirm(deadline).await?;
+        self.share_term(&probe.voter);
         if let Some(signed) = probe.hand_over {
             self.accept_relayed(signed).await;
         }
@@ -176,9 +174,13 @@ impl Fencing {
         let reply = self.in_session(raft_term, |session, state, now| {
             let fenced_at = state.cluster.fence().map(|fence| fence.term.epoch);
             let stored = state.mesh.epoch().max(fenced_at.unwrap_or_default());
+            let verdict = match motion != Motion::None && self.is_undescribed(state, &claim.cluster) {
+                true => Err(Denial::NoDescriptor),
+                false => session.elector.decide(claim, motion, stored, now),
+            };
             ProbeReply {
                 cluster: Some(self.cluster_report(state)),
-                verdict: session.elector.decide(claim, motion, stored, now),
+                verdict,
                 voter: session.elector.report(now),
                 hand_over: None,
             }
@@ -202,7 +204,23 @@ impl Fencing {
         Ok(reply)
     }
 
+    /// Returns true if this cluster holds a mesh state that has no descriptor of another cluster.
+    fn is_undescribed(&self, state: &State, cluster: &ClusterId) -> bool {
+        state.role() != Role::Empty && cluster != self.ctx.own() && state.mesh.cluster(cluster).is_none()
+    }
+
+    fn share_term(&self, report: &VoterReport) {
+        if let Some(active) = &report.active {
+            self.stream.learn_term(report.known.term, active);
+        }
+    }
+
+    /// Offers a cluster as a source. One without a descriptor counts only if it has a newer term.
     fn share_with_stream(&self, cluster: &ClusterId, report: &ClusterReport) {
+        let view = self.ctx.raft.view();
+        if self.is_undescribed(view.state(), cluster) && report.claim.term <= view.state().mesh.term() {
+            return;
+        }
         self.ctx.learn_endpoints(cluster, report.endpoints.clone());
         self.stream
             .observe(cluster, report.claim.term, report.position.revision, report.role);

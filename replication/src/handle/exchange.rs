@@ -7,7 +7,7 @@ use statemachine::ClusterId;
 use tokio::time::{Instant, timeout_at};
 
 use super::Handle;
-use crate::wire::{Frame, Header, Refusal, Request, Response, stream};
+use crate::wire::{Frame, Header, Refusal, Request, Response, fencing, stream};
 
 impl Handle {
     /// Serves one call on the link. `from` is the node that the caller's certificate names.
@@ -51,7 +51,10 @@ impl Handle {
         if cluster == *self.ctx.own() || mesh.mesh().is_none() {
             return Ok(body);
         }
-        if mesh.cluster(&cluster).is_none() {
+        // A restored cluster has a new name. Each side must still learn that the other one is active.
+        let is_probe = matches!(body, Request::Fencing(fencing::Request::Probe(_)));
+        let is_exempt = is_probe && header.root == mesh.root_timeline();
+        if mesh.cluster(&cluster).is_none() && !is_exempt {
             return Err(Refusal::NoDescriptor(cluster));
         }
         let needed = mesh.feature_level();

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use statemachine::codec::{self, Format};
-use statemachine::{Answer, Batch, BatchItem, ClusterId, Role, Stamp, cluster};
+use statemachine::{Answer, Batch, BatchItem, ClusterId, Epoch, Role, Stamp, cluster};
 use tokio::time::{Instant, sleep};
 
 use super::flow::{self, Credit};
@@ -276,11 +276,14 @@ impl Stream {
             }
         };
         record(tip.lag_before);
+        if tip.active {
+            self.learn_term(tip.term, &cluster);
+        }
         if !items.is_empty() {
             count(&self.counters.received_bytes, items.len());
             let plain = flow::decompress(items).map_err(Failure::Fault)?;
             let items = codec::decode(Format::Link, &plain).map_err(|error| Failure::Fault(error.to_string()))?;
-            self.apply(items, tip.level, deadline()).await?;
+            self.apply(items, tip.level, Some(tip.term.epoch), deadline()).await?;
             record(tip.lag_after);
             credit.adapt(plain.len(), self.now().since(read));
         }
@@ -289,12 +292,20 @@ impl Stream {
 
     /// Commits units that reached this cluster by another way than the stream.
     pub async fn apply_units(&self, items: Vec<Item>, level: u32, deadline: Instant) -> Result<(), String> {
-        self.apply(items, level, deadline)
+        self.apply(items, level, None, deadline)
             .await
             .map_err(|failure| failure.to_string())
     }
 
-    async fn apply(&self, items: Vec<Item>, level: u32, deadline: Instant) -> Result<(), Failure> {
+    async fn apply(
+        &self,
+        items: Vec<Item>,
+        level: u32,
+        source_epoch: Option<Epoch>,
+        deadline: Instant,
+    ) -> Result<(), Failure> {
+        self.fence_before_superseded_hand_over(&items, source_epoch, deadline)
+            .await?;
         let mut items = items.into_iter().peekable();
         while items.peek().is_some() {
             let (mut entries, mut bytes) = (Vec::new(), 0);

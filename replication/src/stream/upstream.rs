@@ -11,6 +11,8 @@ use crate::wire::stream::{SeedCause, Tip};
 
 /// The period over which the active cluster's write rate is averaged.
 const RATE_PERIOD: Duration = Duration::from_secs(5);
+/// Maximum number of clusters whose last report is kept.
+const OBSERVATIONS_MAX: usize = 32;
 
 /// The active cluster, as of its last tip.
 #[derive(Debug, Clone)]
@@ -50,6 +52,8 @@ pub(super) struct LastTip {
 #[derive(Default)]
 pub(super) struct Table {
     observations: BTreeMap<ClusterId, Observation>,
+    /// The newest term that another cluster or the witness has reported, and its active cluster.
+    pub newest: Option<(Term, ClusterId)>,
     pub tip: Option<LastTip>,
     /// The heads at the start of the previous and the current rate period.
     rate: Option<[(Revision, Moment); 2]>,
@@ -84,7 +88,7 @@ impl Table {
 }
 
 impl Stream {
-    /// Records the report of a cluster that has a descriptor.
+    /// Records a cluster's report. If the table is full, the oldest report is dropped.
     pub fn observe(&self, id: &ClusterId, term: Term, revision: Revision, role: Role) {
         let observation = Observation {
             term,
@@ -92,7 +96,13 @@ impl Stream {
             role,
             at: self.now(),
         };
-        self.upstream.lock().observations.insert(id.clone(), observation);
+        let mut table = self.upstream.lock();
+        table.observations.insert(id.clone(), observation);
+        if table.observations.len() > OBSERVATIONS_MAX {
+            let oldest = table.observations.values().map(|seen| seen.at).min();
+            table.observations.retain(|_, seen| Some(seen.at) != oldest);
+        }
+        drop(table);
         self.observed.send_replace(());
     }
 

@@ -2,10 +2,11 @@
 
 mod emergency;
 mod planned;
+mod restored;
 mod voters;
 
 use meshkit_replication::failover::{Assessment, TakeOver};
-use statemachine::record::{ClusterSpec, Fencing};
+use statemachine::record::{ClusterPhase, ClusterSpec, Fencing};
 use statemachine::{ApplyCluster, Origin, Rejection, SetConfig, SetConfigWithWitness, State};
 
 use crate::world::{World, id, secs, soon};
@@ -54,6 +55,12 @@ impl World {
             },
         )
         .await;
+    }
+
+    async fn retire(&self, active: &str, name: &str) {
+        let spec = self.state(active).mesh.cluster(&id(name)).unwrap().spec.clone();
+        let (id, state) = (id(name), Some(ClusterPhase::Maintenance));
+        self.commit(active, ApplyCluster { id, spec, state }).await;
     }
 
     async fn set_witness(&self, address: &str) {

@@ -200,7 +200,7 @@ pub struct World {
     began: Instant,
     pub wires: Arc<Mutex<Wires>>,
     networks: BTreeMap<&'static str, Network>,
-    disks: BTreeMap<(&'static str, u64), Disks>,
+    pub disks: BTreeMap<(&'static str, u64), Disks>,
     pub nodes: BTreeMap<(&'static str, u64), Node>,
     serial: Arc<AtomicU64>,
 }

@@ -175,6 +175,55 @@ async fn either_cluster_takes_over_if_the_other_is_lost_at_the_hand_over() {
     }
 }
 
+/// Hands over to `b`, promotes `a` again before `b` knows, and checks that `b` is never active afterwards.
+async fn supersede_hand_over(world: &World, meanwhile: impl AsyncFnOnce(&[u8])) {
+    world.fail_over_until("a", "b", "handed_over").await;
+    world.isolate("b");
+    let signed = world.leader("a").replication.hand_over().unwrap().unwrap().signed;
+    world.take_over("a", emergency()).await.unwrap();
+    sleep(secs(5)).await;
+    let returns = async {
+        meanwhile(&signed).await;
+        world.heal();
+        world.level("a", "b").await;
+        world
+            .until(5, "the end of the fence", || world.state("b").role() == Role::Passive)
+            .await;
+    };
+    let mut applied = world.leader("b").raft.watch_applied();
+    tokio::select! {
+        biased;
+        _ = applied.wait_for(|_| world.state("b").role() == Role::Active) => panic!("b became active"),
+        () = returns => assert_eq!(world.seeds("b"), 1),
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn superseded_hand_over_in_the_stream_does_not_activate_the_successor() {
+    supersede_hand_over(&World::manual(1, &["b"]).await, async |_| {}).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn superseded_hand_over_from_an_operator_does_not_activate_the_successor() {
+    let world = World::manual(1, &["b"]).await;
+    world.start_witness("w:1").await;
+    world.set_witness("w:1").await;
+    supersede_hand_over(&world, async |signed| {
+        // Only the witness reports the new epoch.
+        world.heal();
+        world.cut("a", "b");
+        sleep(secs(4)).await;
+        world
+            .leader("b")
+            .replication
+            .deliver(signed, soon())
+            .await
+            .unwrap()
+            .unwrap();
+    })
+    .await;
+}
+
 #[tokio::test(start_paused = true)]
 async fn preflight_names_the_failed_rule_and_the_measured_value() {
     let mut world = World::manual(3, &["b"]).await;

@@ -78,3 +78,32 @@ async fn superseded_cluster_never_serves_after_a_restart_under_manual_fencing() 
     world.start("a", 1).await;
     world.checking(|serving| serving == ["b"], world.level("b", "a")).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn restart_needs_no_reply_from_a_retired_region_but_still_probes_it() {
+    let mut world = World::leased(1, &["b"]).await;
+    world.retire("a", "b").await;
+    world.settled("a").await;
+    world.isolate("b");
+    world.stop("a", 1).await;
+    world.start("a", 1).await;
+    world.until(8, "service", || world.serving() == ["a"]).await;
+
+    world.stop("a", 1).await;
+    sleep(secs(8)).await;
+    world.take_over("b", overriding()).await.unwrap();
+    world.heal();
+    world.start("a", 1).await;
+    world.keeps_serving("b", 8).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn status_suggests_no_command_for_a_retired_region() {
+    let world = World::manual(1, &["b"]).await;
+    let next = || world.leader("a").replication.local_status().next;
+    world.isolate("b");
+    sleep(secs(5)).await;
+    assert_eq!(next(), "mesh replication watch");
+    world.retire("a", "b").await;
+    assert_eq!(next(), "");
+}
