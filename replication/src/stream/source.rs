@@ -14,7 +14,7 @@ use crate::wire;
 use crate::wire::stream::{Fetch, Item, Response, SeedCause, Tip};
 
 /// The time for which a new unit waits for others. The active cluster's cost is mostly per response, not per unit.
-const LINGER: Duration = Duration::from_millis(25);
+const LINGER: Duration = Duration::from_millis(50);
 /// Maximum number of units in one response. Keeps their hashes within the limit of a payload.
 const UNITS_MAX: usize = 8192;
 
