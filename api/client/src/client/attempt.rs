@@ -150,7 +150,7 @@ fn learn_routing(shared: &Shared, endpoint: &Endpoint, metadata: &MetadataMap, i
     let sent = metadata.get_bin(names::ROUTING_BIN);
     match sent.map(|value| Routing::decode(value.to_bytes().ok()?).ok()) {
         Some(Some(routing)) => shared.directory.update(|table| table.learn(endpoint, routing)),
-        None if is_expected => shared.directory.update(|table| table.mark_standalone(endpoint)),
+        None if is_expected => shared.directory.update(|table| table.mark_foreign(endpoint)),
         Some(None) | None => {}
     }
 }

@@ -175,12 +175,17 @@ impl<'a> Target<'a> {
         pending().await
     }
 
-    /// Records a response, or rejects it if a superseded cluster gave it.
+    /// Records a response, or rejects it if a superseded cluster or another mesh gave it.
     pub(super) fn accept(&self, endpoint: &Endpoint, meta: &Meta) -> std::result::Result<(), Failed> {
         if self.scope == Scope::Active {
             let directory = &self.shared.directory;
-            directory.update(|table| table.forget_if_standalone(endpoint));
+            directory.update(|table| table.forget_if_replaced(endpoint));
             let table = directory.table();
+            if table.is_excluded(endpoint) {
+                return Err(Failed::unconfirmed(format!(
+                    "{endpoint} serves another mesh than the other configured endpoints"
+                )));
+            }
             if let (Some(epoch), Some(known)) = (meta.epoch, table.epoch())
                 && epoch < known
                 && table.cluster_of(endpoint) != table.active()

@@ -29,8 +29,10 @@ pub(crate) struct Table {
     advertised: BTreeMap<String, Vec<Endpoint>>,
     /// The cluster that last responded at a configured endpoint, which may be a load balancer.
     placed: BTreeMap<Endpoint, String>,
-    /// Configured endpoints that had no table to send: their cluster is not seeded yet, or the mesh was replaced.
-    standalone: BTreeSet<Endpoint>,
+    /// Endpoints that sent this mesh's table.
+    confirmed: BTreeSet<Endpoint>,
+    /// Endpoints that sent no table or another mesh's. Their cluster is not seeded yet, or was founded anew.
+    foreign: BTreeSet<Endpoint>,
 }
 
 /// Returns the key that orders the tables of one mesh.
@@ -81,13 +83,17 @@ impl Table {
     pub(crate) fn learn(&mut self, from: &Endpoint, routing: Routing) -> bool {
         let is_other_mesh = |known: &Routing| known.root != routing.root && !known.root.is_empty();
         if self.routing.as_ref().is_some_and(is_other_mesh) {
-            // Only the configured endpoints define which mesh the caller means.
-            if routing.root.is_empty() || !self.configured.contains(from) {
+            if routing.root.is_empty() {
                 return false;
+            }
+            let is_new = self.mark_foreign(from);
+            // Only the configured endpoints define which mesh the caller means.
+            if !self.configured.contains(from) || !self.is_replaced() {
+                return is_new;
             }
             self.forget();
         }
-        self.standalone.remove(from);
+        self.foreign.remove(from);
         let is_placed = self.place(from, &routing.answered_by);
         let is_newer = self
             .routing
@@ -96,13 +102,16 @@ impl Table {
         if is_newer {
             self.adopt(routing, from.is_plain_loopback());
         }
+        if self.cluster_of(from).is_some() {
+            self.confirmed.insert(from.clone());
+        }
         is_newer || is_placed
     }
 
     /// Takes the active cluster from a `not_active` refusal of a later epoch. Returns true if anything changed.
     pub(crate) fn learn_from_refusal(&mut self, from: &Endpoint, problem: &Problem) -> bool {
         let is_newer = self.routing.as_ref().is_none_or(|known| problem.epoch > known.epoch);
-        if !is_newer || problem.active_cluster.is_empty() || problem.endpoints.is_empty() {
+        if !is_newer || self.is_excluded(from) || problem.active_cluster.is_empty() || problem.endpoints.is_empty() {
             return false;
         }
         let known = self.routing.take().unwrap_or_default();
@@ -137,18 +146,37 @@ impl Table {
         is_new
     }
 
-    /// Records that `from` was asked for its table and sent none. Returns true if that is new.
-    pub(crate) fn mark_standalone(&mut self, from: &Endpoint) -> bool {
-        self.routing.is_some() && self.configured.contains(from) && self.standalone.insert(from.clone())
+    /// Records that `from` was asked for this mesh's table and did not send it. Returns true if that is new.
+    pub(crate) fn mark_foreign(&mut self, from: &Endpoint) -> bool {
+        let is_listed = self.configured.contains(from) || self.cluster_of(from).is_some();
+        self.routing.is_some() && is_listed && self.foreign.insert(from.clone())
     }
 
-    /// Drops the table if an endpoint without one acted as the active cluster: the mesh was replaced. Returns true if so.
-    pub(crate) fn forget_if_standalone(&mut self, endpoint: &Endpoint) -> bool {
-        let is_standalone = self.standalone.contains(endpoint);
-        if is_standalone {
+    /// Drops the table if `endpoint` acted as the active cluster of a mesh that replaced this one. Returns true if so.
+    pub(crate) fn forget_if_replaced(&mut self, endpoint: &Endpoint) -> bool {
+        let is_replaced = self.foreign.contains(endpoint) && self.is_replaced();
+        if is_replaced {
             self.forget();
         }
-        is_standalone
+        is_replaced
+    }
+
+    /// Returns true if every cluster with a configured endpoint has responded as foreign. A silent one still belongs to the mesh.
+    fn is_replaced(&self) -> bool {
+        let foreign = self
+            .configured
+            .iter()
+            .filter(|endpoint| self.foreign.contains(endpoint));
+        let lost: Vec<_> = foreign.map(|endpoint| self.cluster_of(endpoint)).collect();
+        let mut clusters = self.configured.iter().filter_map(|endpoint| self.cluster_of(endpoint));
+        !lost.is_empty() && clusters.all(|id| lost.contains(&Some(id)))
+    }
+
+    /// Returns true if `endpoint` is foreign and must not stand in for the active cluster.
+    pub(crate) fn is_excluded(&self, endpoint: &Endpoint) -> bool {
+        // A table that was built from a refusal does not identify its mesh.
+        let has_root = self.routing.as_ref().is_some_and(|known| !known.root.is_empty());
+        has_root && self.foreign.contains(endpoint) && !self.is_replaced()
     }
 
     fn forget(&mut self) {
@@ -170,6 +198,9 @@ impl Table {
             self.advertised.insert(cluster.id.clone(), endpoints);
         }
         self.routing = Some(routing);
+        let listed = self.all_endpoints();
+        self.confirmed.retain(|endpoint| listed.contains(endpoint));
+        self.foreign.retain(|endpoint| listed.contains(endpoint));
     }
 
     /// Returns true once a table has been received.
@@ -179,7 +210,10 @@ impl Table {
 
     /// Returns the version to send to `endpoint`. 0 asks for the table, which also names the endpoint's cluster.
     pub(crate) fn version_for(&self, endpoint: &Endpoint) -> u64 {
-        let known = self.routing.as_ref().filter(|_| !self.is_unplaced(endpoint));
+        let known = self
+            .routing
+            .as_ref()
+            .filter(|_| self.confirmed.contains(endpoint) && !self.is_unplaced(endpoint));
         known.map_or(0, |routing| routing.version)
     }
 
@@ -202,7 +236,7 @@ impl Table {
     }
 
     fn is_unplaced(&self, endpoint: &Endpoint) -> bool {
-        self.cluster_of(endpoint).is_none() || self.standalone.contains(endpoint)
+        self.cluster_of(endpoint).is_none() || self.foreign.contains(endpoint)
     }
 
     /// Returns the endpoints of one cluster, configured ones first.
@@ -218,13 +252,14 @@ impl Table {
     pub(crate) fn active_endpoints(&self) -> Vec<Endpoint> {
         let known = self.active().map(|id| self.endpoints_of(id)).unwrap_or_default();
         if known.is_empty() {
-            return self.all_endpoints();
+            return distinct(self.all_endpoints().iter().filter(|other| !self.is_excluded(other)));
         }
-        distinct(
-            known
-                .iter()
-                .chain(self.configured.iter().filter(|other| self.is_unplaced(other))),
-        )
+        // A foreign endpoint of the active cluster stays in the list: it may have been seeded since.
+        let unplaced = self
+            .configured
+            .iter()
+            .filter(|other| self.is_unplaced(other) && !self.is_excluded(other));
+        distinct(known.iter().chain(unplaced))
     }
 
     /// Returns the configured endpoints, except those known to be in another cluster than the first.
@@ -304,6 +339,16 @@ mod tests {
             table.learn(&endpoint(from), offered.clone());
             assert_eq!(table.active(), Some(active), "{offered:?}");
         }
+    }
+
+    #[test]
+    fn another_mesh_is_adopted_only_once_all_configured_clusters_serve_it() {
+        let mut table = Table::new(vec![endpoint("a"), endpoint("b")]);
+        table.learn(&endpoint("a"), routing("r1", 1025, 0, "a"));
+        table.learn(&endpoint("b"), routing("r2", 1, 0, "b"));
+        assert_eq!(table.active_endpoints(), [endpoint("a")]);
+        table.learn(&endpoint("a"), routing("r2", 1, 0, "b"));
+        assert_eq!(table.active_endpoints(), [endpoint("b")]);
     }
 
     #[test]

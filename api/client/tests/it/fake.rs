@@ -399,9 +399,10 @@ macro_rules! watches {
                 type $stream = tonic::codegen::BoxStream<v1::$message>;
 
                 async fn $method(&self, request: Request<v1::$request>) -> Result<Response<Self::$stream>, Status> {
-                    let Frames { frames } = self.handle($name, request).await?.into_inner();
+                    let (metadata, Frames { frames }, extensions) = self.handle($name, request).await?.into_parts();
                     let decode = |frame: Vec<u8>| v1::$message::decode(&*frame).map_err(|_| Status::internal("frame"));
-                    Ok(Response::new(Box::pin(tonic::codegen::tokio_stream::iter(frames.into_iter().map(decode)))))
+                    let stream: Self::$stream = Box::pin(tonic::codegen::tokio_stream::iter(frames.into_iter().map(decode)));
+                    Ok(Response::from_parts(metadata, stream, extensions))
                 }
             )*
         }

@@ -164,6 +164,34 @@ async fn damaged_unwritable_or_outdated_routing_file_does_no_harm() {
 }
 
 #[tokio::test]
+async fn region_founded_anew_acknowledges_no_write() {
+    for was_active in [false, true] {
+        let (regions, _) = learnt().await;
+        let both = Home::new(&[&regions.east_at, &regions.west_at]);
+        write(&both.client()).await;
+        let (rebuilt, dead) = if was_active {
+            (&regions.east, &regions.west)
+        } else {
+            (&regions.west, &regions.east)
+        };
+        rebuilt.routes(None);
+        rebuilt.says("ApplyCluster", [Reply::ok(&())]);
+        dead.stop().await;
+        let options = api_client::CallOptions {
+            timeout: Some(Duration::from_secs(1)),
+            ..Default::default()
+        };
+        let client = both.client();
+        client
+            .call::<api_client::methods::ApplyCluster>(Default::default(), options)
+            .await
+            .unwrap_err();
+        assert_eq!(rebuilt.requests::<()>("ApplyCluster").is_empty(), !was_active);
+        assert!(both.routing_file().exists());
+    }
+}
+
+#[tokio::test]
 async fn member_changes_reach_another_cluster_only_if_it_is_pinned() {
     let (regions, home) = learnt().await;
     regions.west.says("RemoveMember", [Reply::ok(&())]);
