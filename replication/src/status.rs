@@ -15,6 +15,8 @@ use crate::stream::{CONTACT_TIMEOUT, Interruption, Lag, LinkState, Stream};
 
 /// Silence of the active cluster after which status suggests an emergency promotion. Longer than an election.
 const SILENCE: Duration = Duration::from_secs(5);
+/// A failover that is older than this has outlasted the time limit of its freeze.
+const FAILOVER_BRIEF_MS: u64 = 15_000;
 
 struct Builder<'a> {
     ctx: &'a Context,
@@ -50,6 +52,7 @@ pub(crate) fn build(ctx: &Context, stream: &Stream, failover: failover::Status) 
         });
     v1::ReplicationStatus {
         next: builder.next(&clusters, &interruptions).unwrap_or_default(),
+        outage: builder.outage(),
         active: builder.active.map(|id| id.to_string()).unwrap_or_default(),
         epoch: term.epoch.0,
         turn: term.turn,
@@ -258,6 +261,50 @@ impl Builder<'_> {
         }
     }
 
+    fn is_active_lost(&self) -> bool {
+        let is_silent = |id: &ClusterId| self.silence(id).is_none_or(|age| age > SILENCE);
+        self.active
+            .as_ref()
+            .is_none_or(|id| is_silent(id) || self.role(id) == Some(Role::Fenced))
+    }
+
+    fn is_in_brief_failover(&self) -> bool {
+        let operation = self
+            .mesh()
+            .failover()
+            .and_then(|failover| self.mesh().operation(&failover.operation));
+        operation.is_some_and(|operation| {
+            self.ctx.clock.wall_ms().saturating_sub(operation.meta.created_wall_ms) < FAILOVER_BRIEF_MS
+        })
+    }
+
+    /// Returns true if this cluster is the active one but may not serve. Only a leader can tell.
+    fn lacks_lease(&self) -> bool {
+        self.is_active()
+            && self.active.as_ref() == Some(self.ctx.own())
+            && self.mesh().topology().is_some()
+            && !self.ctx.raft.may_serve()
+            && !self.is_in_brief_failover()
+    }
+
+    /// Returns the reason why writes have stopped.
+    fn outage(&self) -> Option<String> {
+        let (own, role) = (self.ctx.own(), self.view.state().role());
+        let knows = self.ctx.raft.status().is_leader() && role != Role::Empty && self.mesh().topology().is_some();
+        let why = if knows && self.lacks_lease() {
+            format!("the active cluster {own} has no lease from the other regions")
+        } else if knows && self.is_active_lost() {
+            match &self.active {
+                Some(id) if self.role(id) == Some(Role::Fenced) => format!("cluster {id} is fenced"),
+                Some(id) => format!("the active cluster {id} does not respond"),
+                None => "no cluster is active".to_owned(),
+            }
+        } else {
+            return (role == Role::Fenced).then(|| format!("cluster {own} is fenced and takes no writes"));
+        };
+        Some(format!("the mesh takes no writes, because {why}"))
+    }
+
     /// Returns the most urgent command.
     fn next(&self, rows: &[Row], interruptions: &[Option<Interruption>]) -> Option<String> {
         let (own, role) = (self.ctx.own(), self.view.state().role());
@@ -275,12 +322,12 @@ impl Builder<'_> {
         if refusal.is_some() {
             return refusal;
         }
-        let is_silent = |id: &ClusterId| self.silence(id).is_none_or(|age| age > SILENCE);
-        let is_lost = self
-            .active
-            .as_ref()
-            .is_none_or(|id| is_silent(id) || self.role(id) == Some(Role::Fenced));
-        if is_lost && role != Role::Empty {
+        if self.lacks_lease() {
+            return Some(format!(
+                "mesh clusters promote {own} --emergency --fencing manual --dry-run"
+            ));
+        }
+        if self.is_active_lost() && role != Role::Empty {
             return Some(format!("mesh clusters promote {own} --emergency --dry-run"));
         }
         if let Some(failover) = self.mesh().failover() {

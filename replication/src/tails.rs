@@ -175,12 +175,11 @@ impl Tails {
             .map_or(tail.fork, |(_, after)| after);
         let read = move || {
             let units = view.tail_units(tail.id, after, (query.limit as usize).clamp(1, PAGE_UNITS_MAX))?;
-            let (search, id, mut bytes) = (search.lock(), tail.id.to_string(), 0);
+            let (search, mut bytes) = (search.lock(), 0);
             let mut page = v1::ListTailResponse::default();
             for cut in units {
                 let applied = request_key(&cut.unit).is_some_and(|key| search.applied.get(&key) == Some(&true));
-                page.items
-                    .push(api_records::tail::entry(&id, &tail.cluster, &cut, applied));
+                page.items.push(api_records::tail::entry(&tail, &cut, applied));
                 bytes += cut.bytes.len();
                 if bytes >= PAGE_BYTES {
                     break;

@@ -1,14 +1,14 @@
 //! The file form of a cut tail: one `TailEntry` per line, in the contract's JSON.
 
 use proto::{json, v1};
-use statemachine::{ClusterId, Outcome, Recorded, UNIT_BYTES_MAX};
+use statemachine::{Outcome, Recorded, UNIT_BYTES_MAX, seed::Tail};
 
 /// The longest line that a reader has to accept, in bytes. Allows for the largest unit in base64.
 pub const LINE_BYTES_MAX: usize = 4 * UNIT_BYTES_MAX;
 
-/// Converts one unit of a tail that `cluster` keeps.
+/// Converts one unit of a tail.
 #[must_use]
-pub fn entry(tail: &str, cluster: &ClusterId, recorded: &Recorded, applied_since: bool) -> v1::TailEntry {
+pub fn entry(tail: &Tail, recorded: &Recorded, applied_since: bool) -> v1::TailEntry {
     let unit = &recorded.unit;
     let outcome = match unit.outcome {
         Outcome::Applied { .. } => "applied",
@@ -18,8 +18,8 @@ pub fn entry(tail: &str, cluster: &ClusterId, recorded: &Recorded, applied_since
     };
     let idempotency = unit.origin.idempotency.as_ref();
     v1::TailEntry {
-        tail: tail.to_owned(),
-        cluster: cluster.to_string(),
+        tail: tail.id.to_string(),
+        cluster: tail.cluster.to_string(),
         revision: unit.position.revision.0,
         time: Some(crate::time(unit.stamp.wall_ms)),
         actor: unit.origin.actor.clone(),
@@ -29,6 +29,8 @@ pub fn entry(tail: &str, cluster: &ClusterId, recorded: &Recorded, applied_since
         outcome: outcome.to_owned(),
         applied_since,
         unit: recorded.bytes.to_vec(),
+        first_revision: tail.first.0,
+        last_revision: tail.last.revision.0,
     }
 }
 

@@ -11,6 +11,9 @@ use super::{
     time,
 };
 
+/// Contact within this many seconds counts as fresh.
+const FRESH_CONTACT_S: i64 = 3;
+
 /// Lays out a status, without the next command.
 pub fn screen(status: &ReplicationStatus, look: Look) -> String {
     let role = find(status, &status.answered_by).map_or("unknown", |own| &own.role);
@@ -106,6 +109,9 @@ fn behind(status: &ReplicationStatus, cluster: &Cluster, look: Look) -> Text {
     if !cluster.lag_is_bound {
         return lag.into();
     }
+    if is_unmeasured(status, cluster) {
+        return Text::new("–");
+    }
     let bound = if status.answered_by == status.active {
         "at most"
     } else {
@@ -122,6 +128,15 @@ fn behind(status: &ReplicationStatus, cluster: &Cluster, look: Look) -> Text {
         since => format!("{bound} {lag}, unknown since {}", time::clock(since, look.now)),
     };
     Text::from(text).styled(style::YELLOW)
+}
+
+/// Returns true if a passive cluster reports on another one that is in contact. Only the active cluster measures that lag.
+fn is_unmeasured(status: &ReplicationStatus, cluster: &Cluster) -> bool {
+    let now = find(status, &status.answered_by).and_then(last_contact);
+    let is_fresh = now
+        .zip(last_contact(cluster))
+        .is_some_and(|(now, last)| now.seconds - last.seconds <= FRESH_CONTACT_S);
+    is_fresh && status.answered_by != status.active && cluster.id != status.answered_by
 }
 
 fn can_take_over(cluster: &Cluster) -> Text {

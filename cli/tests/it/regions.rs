@@ -196,6 +196,8 @@ fn tail_page(revisions: std::ops::Range<u64>, next_cursor: &str, unreachable: &[
         target: "peer/p1".into(),
         outcome: "applied".into(),
         unit: revision.to_be_bytes().into(),
+        first_revision: 1,
+        last_revision: 300,
         ..Default::default()
     };
     Reply::ok(&v1::ListTailResponse {
@@ -265,7 +267,16 @@ async fn tail_is_exported_whole_and_imported_once_in_batches() {
     check("replication-tail.txt", &session);
 
     let text = std::fs::read_to_string(&file).unwrap();
-    for damaged in [&text[..text.len() - 9], &text.repeat(2), "{}", ""] {
+    let without = |line: usize| text.replace(text.split_inclusive('\n').nth(line).unwrap(), "");
+    for damaged in [
+        without(0).as_str(),
+        &without(150),
+        &without(299),
+        &text[..text.len() - 9],
+        &text.repeat(2),
+        "{}",
+        "",
+    ] {
         std::fs::write(&file, damaged).unwrap();
         assert_eq!(mesh(&node, &format!("replication tail --import {file}")).await.exit, 2);
     }
@@ -273,6 +284,25 @@ async fn tail_is_exported_whole_and_imported_once_in_batches() {
     let batches: Vec<_> = sent.iter().map(|request| (request.units.len(), request.last)).collect();
     assert_eq!(batches, [(256, false), (44, true), (256, false)]);
     assert_ne!(sent[0].idempotency_key, sent[1].idempotency_key);
+
+    // As PowerShell would save it, after the clients have repeated their writes.
+    let marked = format!(
+        "\u{feff}{}",
+        text.replace("\"appliedSince\":false", "\"appliedSince\":true")
+    );
+    std::fs::write(
+        &file,
+        marked.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>(),
+    )
+    .unwrap();
+    let node = Fake::default();
+    node.says("ImportTail", [imported("redone", false), imported("by_hand", true)]);
+    let ran = mesh(&node, &format!("replication tail --import {file}")).await;
+    assert_eq!(
+        ran.out, "tail/t1 imported: 1 redone, 1 skipped, 0 to redo by hand\n",
+        "{}",
+        ran.err
+    );
 }
 
 #[tokio::test]
@@ -310,4 +340,30 @@ async fn flags_without_their_mode_are_usage_errors() {
         assert_eq!(mesh(&node, line).await.exit, 2, "{line}");
     }
     assert!(node.asked().is_empty());
+}
+
+#[tokio::test]
+async fn yes_confirms_only_a_planned_promotion_in_a_replicated_mesh() {
+    for (role, flags, confirm) in [
+        ("active", "--yes", "eu-west"),
+        ("active", "--wait", ""),
+        ("active", "--yes --confirm typo", "typo"),
+        ("active", "--yes --emergency", ""),
+        ("", "--yes", ""),
+    ] {
+        let node = Fake::default();
+        let status = v1::Status {
+            role: role.into(),
+            ..records::status()
+        };
+        node.says("GetStatus", [Reply::ok(&status)])
+            .says("GetReplication", [Reply::ok(&outage())])
+            .says(
+                "PromoteCluster",
+                [Reply::Bare(Code::PermissionDenied, "ends the command")],
+            );
+        mesh(&node, &format!("clusters promote eu-west {flags}")).await;
+        let sent: Vec<v1::PromoteClusterRequest> = node.requests("PromoteCluster");
+        assert_eq!(sent[0].confirm, confirm, "{role} {flags}");
+    }
 }

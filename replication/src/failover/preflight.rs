@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::Failover;
 use super::assessment::{Assessment, Rule, count};
 use crate::fencing::{PeerReach, RETRY_PAUSE, Validity, step_deadline, unexpected_response, voter_config};
-use crate::stream::{CONTACT_TIMEOUT, LinkState, Progress};
+use crate::stream::{CONTACT_TIMEOUT, Interruption, LinkState, Progress};
 use crate::wire::fencing::{Credential, Readiness, Request, Response};
 
 const CLOCKS_APART_MS_MAX: u64 = 1_000;
@@ -127,9 +127,12 @@ impl Failover {
             };
             passed_over.push(refusal.detail());
         }
-        Ok(Err(Rejection::LastActiveCluster {
+        let mut refused = Assessment::new(self.ctx.own(), mesh);
+        refused.preview.notes = passed_over;
+        refused.refusal = Some(Rejection::LastActiveCluster {
             cluster: self.ctx.own().clone(),
-        }))
+        });
+        Ok(Ok(refused))
     }
 
     /// Runs all checks. Waits briefly for fresh contact, so that a failover can follow another one or an election.
@@ -198,21 +201,34 @@ impl Failover {
 /// Checks contact, digest and lag. Returns true if there is contact.
 fn check_stream(assessment: &mut Assessment, mesh: &MeshState, progress: Option<Progress>) -> bool {
     let limit = format!("{} ms", CONTACT_TIMEOUT.as_millis());
+    let cause = match progress.as_ref().and_then(|progress| progress.interruption.as_ref()) {
+        Some(refused @ Interruption::Refused(_)) => format!(" ({refused})"),
+        _ => String::new(),
+    };
     let Some(progress) = progress.filter(|progress| progress.age < Duration::MAX) else {
-        assessment.check(&CONTACT, false, "no contact", format!("contact within {limit}"));
+        assessment.check(
+            &CONTACT,
+            false,
+            format!("no contact{cause}"),
+            format!("contact within {limit}"),
+        );
         return false;
     };
     let in_contact = progress.age <= CONTACT_TIMEOUT;
     assessment.check(
         &CONTACT,
         in_contact,
-        format!("{} ms of silence", progress.age.as_millis()),
-        limit,
+        format!("{} ms of silence{cause}", progress.age.as_millis()),
+        format!("at most {limit}"),
     );
     let interruption = progress
         .interruption
         .map_or_else(|| "not compared yet".to_owned(), |cause| cause.to_string());
-    assessment.check_outcome(&DIGEST, &progress.digest_equal.then_some(()).ok_or(interruption));
+    if in_contact {
+        assessment.check_outcome(&DIGEST, &progress.digest_equal.then_some(()).ok_or(interruption));
+    } else {
+        assessment.skip(&DIGEST, "no contact");
+    }
     let (lag_ms, limit_ms) = (
         progress.lag.time.as_millis() as u64,
         mesh.settings().failover_lag_max_ms,

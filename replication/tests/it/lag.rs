@@ -73,6 +73,11 @@ async fn lag_of_a_cut_off_passive_is_a_bound_that_survives_leader_changes() {
             .all(|age| (cut.elapsed()..cut.elapsed() + secs(1)).contains(age))
     );
     let from_follower = world.nodes[&("b", 2)].replication.status(crate::world::soon()).await;
+    assert_eq!(
+        from_follower.outage(),
+        "the mesh takes no writes, because the active cluster a does not respond"
+    );
+    assert_eq!(world.leader("a").replication.local_status().outage, None);
     assert_eq!(from_follower.next, "mesh clusters promote b --emergency --dry-run");
 
     assert_eq!(

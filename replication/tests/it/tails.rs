@@ -63,6 +63,10 @@ async fn returned_active_follows_and_all_its_unreplicated_writes_are_listed() {
         items.extend(page.items);
     }
     assert!(items.iter().map(|item| item.revision).eq(fork + 1..=fork + 10_000));
+    assert_eq!(
+        (items[17].first_revision, items[17].last_revision),
+        (fork + 1, fork + 10_000)
+    );
     let repeated: Vec<_> = items
         .iter()
         .filter(|item| item.applied_since)

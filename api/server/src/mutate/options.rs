@@ -177,7 +177,10 @@ impl Options {
         Err(Error::invalid(
             "confirm",
             format!("the confirmation does not name the target `{target}`"),
-        ))
+        )
+        .hint(format!(
+            "if you mean `{target}`, send `\"confirm\": \"{target}\"` (`--confirm {target}`)"
+        )))
     }
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use proto::v1::{self, cluster_service_server::ClusterService};
 use raft::{Role, Status as RaftStatus, View, status::Member};
 use statemachine::{MeshState, presence::Census, record::ShardStatus};
+use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use super::{Api, ServiceRequest};
@@ -12,12 +13,16 @@ use crate::{error::endpoint, ports::CertificateExpiry, wire::convert};
 
 /// A member that has not answered its leader for so long counts as unreachable.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(3);
+/// The time limit for asking this cluster's leader about the other regions.
+const OUTAGE_TIMEOUT: Duration = Duration::from_millis(300);
 
 #[tonic::async_trait]
 impl ClusterService for Api {
     async fn get_status(&self, request: Request<v1::GetStatusRequest>) -> Result<Response<v1::Status>, Status> {
-        self.answer(request, async |_: ServiceRequest<v1::GetStatusRequest>| {
-            Ok(self.status())
+        self.answer(request, async |received: ServiceRequest<v1::GetStatusRequest>| {
+            let mut response = self.status();
+            self.add_outage(response.get_mut(), received.call.deadline).await;
+            Ok(response)
         })
         .await
     }
@@ -188,6 +193,18 @@ impl Api {
             active_cluster: self.core.routing().map(|table| table.active).unwrap_or_default(),
         };
         self.at(mesh.position().revision, answer)
+    }
+
+    /// Marks a sound cluster as unhealthy if its replicated mesh takes no writes.
+    async fn add_outage(&self, status: &mut v1::Status, deadline: Instant) {
+        if status.role.is_empty() || !status.quorum || !status.unhealthy_reason.is_empty() {
+            return;
+        }
+        let deadline = deadline.min(Instant::now() + OUTAGE_TIMEOUT);
+        if let Some(outage) = self.core.replication.status(deadline).await.outage {
+            status.unhealthy_reason = outage;
+            "run `mesh replication status` for the next step".clone_into(&mut status.unhealthy_hint);
+        }
     }
 
     /// Returns the cluster's role, or an empty string if the mesh has one cluster.

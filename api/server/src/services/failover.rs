@@ -156,9 +156,12 @@ impl Api {
             return Ok(assessment);
         };
         let checks = preview::bounded(&assessment.preview);
-        Err(self
-            .refuse_on_cluster(context, id, rejection)
-            .with(|problem| problem.preview = Some(checks)))
+        let has_no_successor = matches!(rejection, Rejection::LastActiveCluster { .. });
+        let mut error = self.refuse_on_cluster(context, id, rejection);
+        if has_no_successor {
+            error = error.hint("no passive cluster is ready to take over: see `mesh replication status`");
+        }
+        Err(error.with(|problem| problem.preview = Some(checks)))
     }
 
     /// Audits a refusal that apply does not see, unless the request is a dry run or will be retried.

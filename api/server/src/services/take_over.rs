@@ -61,6 +61,16 @@ impl Api {
                 "cluster/{id} allowDataLoss={} manual={}",
                 request.allow_data_loss, request.manual
             );
+            if self.lacks_endorsements(context, &target) {
+                // A promotion that would be refused must leave no endorsement for later use.
+                let trial = TakeOver {
+                    origin: request.origin.clone(),
+                    dry_run: true,
+                    ..request
+                };
+                let result = self.core.replication.take_over(trial, call.deadline).await?;
+                self.check_assessment(context, id, result)?;
+            }
             self.require_endorsements(call, &context.origin, &target).await?;
         }
         let result = self.core.replication.take_over(request, call.deadline).await?;
@@ -75,6 +85,15 @@ impl Api {
         body.id = id.to_string();
         body.set_state(v1::cluster::State::Active);
         Ok(self.respond_locally(context, assessment.preview, body))
+    }
+
+    fn lacks_endorsements(&self, context: &MutationContext, target: &str) -> bool {
+        let (view, action) = (self.core.handle.view(), &context.call.method.action);
+        protection::approvers(&view.state().mesh, action) != Approvers::None
+            && view
+                .state()
+                .check_endorsed(action, target, &context.origin.actor, self.core.clock.wall_ms())
+                .is_err()
     }
 
     pub(super) async fn reseed_cluster(

@@ -162,7 +162,11 @@ impl Hub {
                     self.tick(broken);
                 }
                 () = self.begun.notified() => missed |= self.is_replaced(&core),
-                Ok(()) = reseeded.changed() => missed = true,
+                // A reseed can replace revisions within one timeline, which positions do not show.
+                Ok(()) = reseeded.changed() => {
+                    self.leap(&core.handle.view());
+                    missed = true;
+                }
             }
             if missed {
                 missed = !self.catch_up(&core).await;

@@ -77,7 +77,7 @@ where
         return show_dry_run(app, kind, &answer, client.active_cluster(), &args.mutation);
     }
     if !args.mutation.dry_run && matches!(kind, Kind::Emergency { .. }) {
-        show_role(app, &answer)?;
+        show_role(app, &answer, None)?;
         return Ok(app.suggest("mesh replication status")?);
     }
     if args.mutation.dry_run || cluster.operation.is_empty() {
@@ -126,7 +126,8 @@ pub(super) async fn finish(app: &mut App<'_>, id: &str, operation: &str, args: &
         app.remark(&note);
     }
     wait::goal(&ended?)?;
-    show_role(app, &client.get_cluster(GetClusterRequest { id: id.to_owned() }).await?)
+    let answer = client.get_cluster(GetClusterRequest { id: id.to_owned() }).await?;
+    show_role(app, &answer, client.active_cluster().filter(|active| active != id))
 }
 
 /// Follows the operation, also if no cluster serves the first read of it.
@@ -139,12 +140,13 @@ async fn follow(app: &mut App<'_>, client: &Client, id: &str, limit: Duration) -
     }
 }
 
-fn show_role(app: &mut App<'_>, answer: &Answer<Cluster>) -> Result<(), Failure> {
+fn show_role(app: &mut App<'_>, answer: &Answer<Cluster>, successor: Option<String>) -> Result<(), Failure> {
     let cluster = &answer.message;
     let (name, role) = (cluster.name(), word(cluster.state().as_str_name()));
     let position = position(answer.meta.revision, answer.meta.epoch);
+    let successor = successor.map_or_else(String::new, |id| format!("; {} is active", clean(&id)));
     listing::response(app, cluster, &name, |_| {
-        format!("{} is {role}{position}\n", clean(&name))
+        format!("{} is {role}{position}{successor}\n", clean(&name))
     })
 }
 

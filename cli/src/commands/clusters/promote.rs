@@ -1,7 +1,7 @@
 //! `mesh clusters promote`
 
 use api_client::methods::PromoteCluster;
-use proto::v1::{PromoteClusterRequest, cluster::Fencing};
+use proto::v1::{GetStatusRequest, PromoteClusterRequest, cluster::Fencing};
 
 use super::{
     failover::{self, FailoverArgs, Kind},
@@ -28,7 +28,14 @@ pub struct Args {
     failover: FailoverArgs,
 }
 
-pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
+pub async fn run(app: &mut App<'_>, mut args: Args) -> Result<(), Failure> {
+    if !args.emergency && args.failover.mutation.yes && args.failover.confirm.is_empty() {
+        // A planned failover loses nothing, so --yes is enough. Only the clusters of a replicated mesh report a role.
+        let status = app.client()?.get_status(GetStatusRequest {}).await?.message;
+        if !status.role.is_empty() {
+            args.failover.confirm.clone_from(&args.id);
+        }
+    }
     let FailoverArgs { confirm, mutation, .. } = &args.failover;
     if !args.emergency && !mutation.dry_run && *confirm == args.id {
         // Repeating the command completes a failover that is stuck after its commit point.

@@ -1,13 +1,12 @@
 //! `mesh replication tail --import`
 
 use std::{
-    fs::File,
-    io::{BufRead as _, BufReader, Read as _},
+    io::{BufRead as _, Read as _},
     path::Path,
 };
 
 use api_client::{Client, tail};
-use proto::v1::{ImportTailRequest, ImportTailResponse, TailEntry};
+use proto::v1::{ImportTailRequest, ImportTailResponse, TailEntry, import_tail_response::Item};
 
 use crate::{
     app::App,
@@ -42,6 +41,10 @@ pub(super) async fn run(
     if entries.is_empty() {
         return Err(refuse("it holds no selected revision"));
     }
+    entries
+        .chunk_by(is_same_tail)
+        .try_for_each(check_complete)
+        .map_err(|why| refuse(&why))?;
     let mut importer = Importer {
         client: app.client()?,
         args,
@@ -102,12 +105,43 @@ impl Importer<'_> {
             }
             self.requests += 1;
             let response = self.client.import_tail(request).await?.message;
-            result.items.extend(response.items);
+            result
+                .items
+                .extend(response.items.into_iter().map(|item| skip_if_applied(item, batch)));
             (result.tail, result.finished) = (response.tail, response.finished);
             entries = rest;
         }
         Ok(())
     }
+}
+
+/// Reports a write that its client has repeated as skipped. The server sees only the units, which lack that mark.
+fn skip_if_applied(mut item: Item, batch: &[TailEntry]) -> Item {
+    if item.result == "by_hand"
+        && batch
+            .iter()
+            .any(|entry| entry.revision == item.revision && entry.applied_since)
+    {
+        "skipped".clone_into(&mut item.result);
+        "a retry with its key has been applied since".clone_into(&mut item.why);
+    }
+    item
+}
+
+/// Checks that the entries are one whole tail. Importing a part would mark the tail as imported and block the rest.
+fn check_complete(entries: &[TailEntry]) -> Result<(), String> {
+    let Some(entry) = entries.first() else {
+        return Ok(());
+    };
+    let (first, last) = (entry.first_revision, entry.last_revision);
+    if entries.iter().map(|entry| entry.revision).eq(first..=last) {
+        return Ok(());
+    }
+    Err(format!(
+        "tail {} is incomplete: it has revisions {first} to {last}, but the file holds {} of them",
+        entry.tail,
+        entries.len()
+    ))
 }
 
 /// Returns the number of entries for the next request. A unit above the limit goes alone.
@@ -125,7 +159,12 @@ fn is_same_tail(one: &TailEntry, other: &TailEntry) -> bool {
 }
 
 fn read(path: &Path) -> Result<Vec<TailEntry>, String> {
-    let mut file = BufReader::new(File::open(path).map_err(|error| error.to_string())?);
+    let too_large = || Err("it is larger than 1 GiB".to_owned());
+    // UTF-16 is decoded whole, before the lines are counted.
+    if path.metadata().is_ok_and(|file| file.len() > FILE_BYTES_MAX as u64) {
+        return too_large();
+    }
+    let mut file = api_input::text::open(path).map_err(|error| error.to_string())?;
     let (mut entries, mut total) = (Vec::<TailEntry>::new(), 0);
     for number in 1_u64.. {
         let mut line = Vec::new();
@@ -140,15 +179,15 @@ fn read(path: &Path) -> Result<Vec<TailEntry>, String> {
             return Err(format!("line {number} is longer than {} bytes", tail::LINE_BYTES_MAX));
         }
         if total > FILE_BYTES_MAX {
-            return Err("it is larger than 1 GiB".to_owned());
+            return too_large();
         }
         let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&line).trim_ascii();
         if line.is_empty() {
             continue;
         }
         let entry = tail::from_line(line).map_err(|error| format!("line {number}: {error}"))?;
-        if entry.tail.is_empty() || entry.unit.is_empty() {
-            return Err(format!("line {number} has no `tail` or no `unit`"));
+        if entry.tail.is_empty() || entry.unit.is_empty() || entry.last_revision == 0 {
+            return Err(format!("line {number} lacks `tail`, `unit` or `lastRevision`"));
         }
         if entries
             .last()

@@ -107,3 +107,14 @@ async fn status_suggests_no_command_for_a_retired_region() {
     world.retire("a", "b").await;
     assert_eq!(next(), "");
 }
+
+#[tokio::test(start_paused = true)]
+async fn status_reports_an_active_cluster_without_a_lease() {
+    let world = World::leased(1, &["b"]).await;
+    let status = || world.leader("a").replication.local_status();
+    assert_eq!(status().outage, None);
+    world.isolate("a");
+    sleep(secs(8)).await;
+    assert!(status().outage().contains("a has no lease"), "{:?}", status());
+    assert!(status().next.ends_with("a --emergency --fencing manual --dry-run"));
+}

@@ -58,3 +58,19 @@ fn passive_names_the_active_cluster_and_bad_promotions_get_typed_refusals() {
         .unwrap();
     }
 }
+
+#[test]
+fn status_is_unhealthy_once_the_active_region_is_dead() {
+    let mut regions = Regions::start(RegionOptions::default()).unwrap();
+    run(&regions, 0, "clusters promote dev-2 --yes --wait");
+    regions.wait_ready(1).unwrap();
+    run(&regions, 0, "status");
+    regions.kill(1).unwrap();
+    wait_until(SOON, "an unhealthy status", || {
+        let output = attempt(&regions, 0, "status");
+        !output.success()
+            && output.stderr.contains("takes no writes")
+            && output.stderr.contains("mesh replication status")
+    })
+    .unwrap();
+}
