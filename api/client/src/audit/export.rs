@@ -297,6 +297,7 @@ pub(super) fn line<M: prost::Message + prost::Name>(head: &str, message: &M, lin
 fn without_later_fields(text: String) -> serde_json::Result<String> {
     // The trail never has endpoints. Users' text cannot match, because JSON escapes its quotes.
     let text = text.replace(r#","ownerEndpoints":[]"#, "");
+    let text = text.replace(r#","apiEndpoints":[],"operation":"""#, "");
     // Most records change no settings.
     if !text.contains(r#""text":"#) {
         return Ok(text);
