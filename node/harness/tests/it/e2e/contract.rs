@@ -6,7 +6,7 @@ use std::{fs, path::Path, time::Duration};
 use node_harness::{Mesh, Options};
 
 use super::{
-    guide::{client, client_within, clients},
+    guide::{client, client_within, clients, root},
     wire::Wire,
     world::{caller, register, unique},
 };
@@ -47,6 +47,10 @@ fn a_node_keeps_to_the_published_contract() {
     let examples = std::env::var("MESHKIT_CONTRACT_EXAMPLES").map_or(EXAMPLES, |number| number.parse().unwrap());
     let mut schemathesis = client_within(&mesh, &clients, Path::new("st"), PER_EXAMPLE * examples);
     schemathesis.arg("run").arg(&document);
+    schemathesis
+        .env("PYTHONPATH", root().join("scripts/clients"))
+        .env("PYTHONDONTWRITEBYTECODE", "1")
+        .env("SCHEMATHESIS_HOOKS", "contract_hooks");
     schemathesis
         .args(["--url", &mesh.node(1).unwrap().api, "--no-color", "--tls-verify"])
         .arg(&mesh.info().ca);
