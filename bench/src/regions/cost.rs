@@ -1,21 +1,23 @@
 //! The cost of a passive to the active cluster, and the passive's speed.
 
 use std::{
-    thread::sleep,
+    panic::resume_unwind,
+    thread::{scope, sleep},
     time::{Duration, Instant},
 };
 
 use node_harness::{RegionOptions, Regions, Usage, wait_until};
+use tokio::runtime::Handle;
 
 use super::{Options, PATIENCE, Report, applied_revision, writers::Writers};
 use crate::{Error, Result};
 
 const WRITERS: u32 = 32;
 const ROUNDS: usize = 5;
-/// The rate of the paced load, as a multiple of the steady one.
-const PACED_FACTOR: u32 = 5;
 
-/// Loads a single cluster and a replicated one in turns, and reports the round with the median ratio.
+/// Loads a single cluster and a replicated one at the same time, and reports the round with the median ratio.
+///
+/// In turns, only the replicated one would share its cores and caches with a busy passive.
 pub fn measure_cpu(options: &Options, report: &mut Report) -> Result<()> {
     let alone = Regions::start(RegionOptions {
         regions: 1,
@@ -29,11 +31,19 @@ pub fn measure_cpu(options: &Options, report: &mut Report) -> Result<()> {
         Writers::register(&alone, WRITERS)?,
         Writers::register(&replicated, WRITERS)?,
     ];
-    for rate in [Some(options.rate * PACED_FACTOR), None] {
+    let runtime = Handle::current();
+    for rate in [Some(options.rate), None] {
         let mut rounds = Vec::new();
         for _ in 0..ROUNDS {
-            let without = cpu_us_per_write(&alone, &writers[0], rate, options.window())?;
-            let with = cpu_us_per_write(&replicated, &writers[1], rate, options.window())?;
+            let (without, with) = scope(|threads| {
+                let without = threads.spawn(|| {
+                    let _entered = runtime.enter();
+                    cpu_us_per_write(&alone, &writers[0], rate, options.window())
+                });
+                let with = cpu_us_per_write(&replicated, &writers[1], rate, options.window());
+                (without.join().unwrap_or_else(|panic| resume_unwind(panic)), with)
+            });
+            let (without, with) = (without?, with?);
             rounds.push(((with / without - 1.0) * 100.0, without, with));
         }
         rounds.sort_by(|one, other| one.0.total_cmp(&other.0));
