@@ -224,7 +224,7 @@ build_workspace() {
         if [[ -n ${ROCKSDB_LIB_DIR:-} ]]; then
             say "first build of this tree, with the RocksDB kept in $ROCKSDB_LIB_DIR: 5-10 minutes on two cores"
         else
-            say "the first build takes 15-25 minutes on two cores, most of it RocksDB (C++); later builds take seconds to minutes"
+            say "the first build takes 15-30 minutes on two cores, a third of it RocksDB (C++); later builds take seconds to minutes"
         fi
     fi
     local cargo=(cargo)
