@@ -21,6 +21,7 @@ fn planned_failback_emergency_return_and_failback_lose_no_write_unseen() {
     let fleet = Fleet::start(&regions);
     let writer = Writer::start(regions.client(0, "admin").unwrap());
 
+    wait_for_dry_run(&regions, "clusters promote dev-2");
     play(&regions, "planned-failover.md", &["Check", "Fail over", "Verify"]);
     regions.wait_ready(1).unwrap();
     writer.wait_for_writes();
@@ -35,7 +36,7 @@ fn planned_failback_emergency_return_and_failback_lose_no_write_unseen() {
     run(&regions, 0, "peers register cut-off --endpoint 127.0.0.1:1");
     regions.kill(0).unwrap();
     regions.restart(1).unwrap();
-    wait_until_can_take_over(&regions);
+    wait_for_dry_run(&regions, "clusters promote dev-2 --emergency");
     let shown = play(
         &regions,
         "emergency-failover.md",
@@ -69,6 +70,7 @@ fn rebuilt_region_takes_over_by_manual_fencing_if_the_witness_is_lost_too() {
     regions.wipe(1).unwrap();
     regions.restart(1).unwrap();
     regions.wait_ready(0).unwrap();
+    wait_for_dry_run(&regions, "clusters promote dev-2");
     play(&regions, "add-a-region.md", &["Verify", "Seed a region again"]);
     regions.wait_ready(0).unwrap();
 
@@ -85,13 +87,15 @@ fn rebuilt_region_takes_over_by_manual_fencing_if_the_witness_is_lost_too() {
 }
 
 fn fail_back(regions: &Regions) {
+    // Peers report that they reach a returned region only with their next heartbeats.
+    wait_for_dry_run(regions, "clusters failback");
     play(regions, "failback.md", &["Check", "Fail back", "Verify"]);
     regions.wait_ready(0).unwrap();
 }
 
-fn wait_until_can_take_over(regions: &Regions) {
-    wait_until(SOON, "region 1 to be able to take over", || {
-        attempt(regions, 1, "clusters promote dev-2 --emergency --dry-run").success()
+fn wait_for_dry_run(regions: &Regions, command: &str) {
+    wait_until(SOON, command, || {
+        attempt(regions, 1, &format!("{command} --dry-run")).success()
     })
     .unwrap();
 }
