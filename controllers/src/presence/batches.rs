@@ -25,8 +25,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// Which peer, how it was seen, and how it is.
 pub(super) type Seen = (PeerId, Health, Health);
 
-/// Peers of whom nothing could be recorded: each is left out for a while, so that it is not tried all the time, and nobody
-/// else waits for it. A command is refused as a whole, so its peers are tried in fewer and fewer until it is one alone.
+/// Backoff for peers whose health transition was refused, so that they do not delay other peers.
+/// A command is refused as a whole, so its batch shrinks until one peer is left.
 #[derive(Debug)]
 pub(super) struct Refused {
     peers: BTreeMap<PeerId, Pause>,
@@ -52,7 +52,7 @@ impl Default for Refused {
 }
 
 impl Refused {
-    /// Leaves out of what was found those whose time has not come. Whoever is not in it any more is forgotten.
+    /// Removes peers that are in backoff from `seen`. Forgets peers that are no longer in `seen`.
     pub(super) fn leave_out(&mut self, seen: &mut Vec<Seen>, now: Instant) {
         let found: BTreeSet<&PeerId> = seen.iter().map(|(peer, ..)| peer).collect();
         self.peers.retain(|peer, _| found.contains(peer));

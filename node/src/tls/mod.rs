@@ -3,8 +3,8 @@
 //! All listeners show the node's certificate. The API listeners, over TCP and QUIC, take clients with or without a
 //! certificate of the mesh's authorities, the Raft listener only those with one, and the dialler
 //! insists on a node of this cluster, or for a link on a node or the witness of this mesh.
-//! What they yield is a byte stream and who is at the
-//! other end: nothing behind them knows TLS. Whether who that is still counts travels with it, as a
+//! They return a byte stream and the remote identity, so no later stage handles TLS.
+//! The identity carries its current validity, as a
 //! standing that a change of the authorities withdraws.
 
 pub mod dial;

@@ -16,7 +16,7 @@ pub enum Command {
         cluster: ClusterId,
         /// The node.
         node: NodeId,
-        /// What it runs.
+        /// The node's addresses, version and feature level.
         facts: NodeFacts,
     },
     /// A node is out for good and may not come back under its id.
@@ -25,7 +25,7 @@ pub enum Command {
         stamp: Stamp,
         /// The node.
         node: NodeId,
-        /// Who removed it.
+        /// The principal that removed the node.
         actor: String,
         /// Why.
         reason: String,
@@ -40,7 +40,7 @@ pub enum Command {
         secret: Hash,
         /// For how long, in ms of mesh time.
         ttl_ms: u64,
-        /// Who invited it.
+        /// The principal that invited the node.
         actor: String,
         /// Why.
         reason: String,
@@ -77,7 +77,7 @@ pub enum Command {
         node: NodeId,
         /// What.
         kind: AlarmKind,
-        /// Who says so.
+        /// The principal that cleared the alarm.
         actor: String,
         /// Why.
         reason: String,

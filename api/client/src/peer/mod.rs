@@ -4,7 +4,7 @@
 //! prepared, served or given up. The rules are those of the pure [`core`]: a shard is served while the peer owns it in its own
 //! view, its lease has not run out (counted on this machine's clock from when the heartbeat was *sent*), and, after the lease
 //! had lapsed, once the view is as late as the mesh says it has to be. View and lease have to be of the latest epoch that was
-//! heard of, from whomever: after an emergency failover or a restore the peer asks for both anew, and serves under the new token.
+//! seen in any response. After an emergency failover or a restore, the peer requests both again and serves under the new token.
 //! A planned failover keeps the epoch, so it stops no shard.
 //!
 //! Time is the machine's monotonic clock: setting the wall clock changes nothing. A machine that sleeps, or a virtual one that
