@@ -37,7 +37,7 @@ pub use error::Error;
 pub use mesh::{Mesh, Options};
 pub use network::{Network, Wires};
 pub use output::Output;
-pub use ports::free_addresses;
+pub use ports::{free_addresses, free_base_port};
 pub use process::Running;
 pub use programs::Programs;
 pub use regions::{RegionOptions, Regions, Site, Witness};

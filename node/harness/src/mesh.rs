@@ -15,7 +15,7 @@ use tempfile::TempDir;
 
 use crate::error::Doing;
 use crate::process::{self, Running};
-use crate::{DevFile, Error, Network, Node, Output, Programs, wait_for, wait_until};
+use crate::{DevFile, Error, Network, Node, Output, Programs, free_base_port, wait_for, wait_until};
 
 pub(crate) use apart::ClusterPlan;
 
@@ -94,7 +94,7 @@ impl Mesh {
         command
             .args(["dev", "--die-with-parent"])
             .arg(std::process::id().to_string())
-            .args(["--base-port", "0", "--nodes"])
+            .args(["--base-port", &free_base_port(1, options.nodes)?, "--nodes"])
             .arg(options.nodes.to_string())
             .arg("--data-dir")
             .arg(directory.path().join("mesh"))

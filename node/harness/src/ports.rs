@@ -1,8 +1,8 @@
-//! Ports for nodes that a test adds itself.
+//! Ports for the nodes of tests. Each is handed out once, so no test takes the port of another test's stopped node.
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, Hasher, RandomState};
-use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::net::Ipv4Addr;
 use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
 
@@ -14,6 +14,11 @@ const FREE: Range<u16> = 10_000..32_000;
 /// How often a free port is looked for.
 const ATTEMPTS: u32 = 10_000;
 
+// The offsets of `meshkit-node dev` from its base port.
+const WITNESS_OFFSET: u16 = 0;
+const REGION_OFFSET: u16 = 10;
+const RAFT_OFFSET: u16 = 100;
+
 /// Ports that were handed out. Their nodes may not listen yet.
 static ASSIGNED: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
 
@@ -22,24 +27,50 @@ static ASSIGNED: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
 /// # Errors
 /// When there are none.
 pub fn free_addresses() -> Result<[String; 2], Error> {
-    let (api, raft) = (free()?, free()?);
-    let address = |held: &TcpListener| held.local_addr().doing("a free port");
-    Ok([address(&api)?.to_string(), address(&raft)?.to_string()])
+    let base = reserve(&[0, 1])?;
+    Ok([base, base + 1].map(|port| format!("{}:{port}", Ipv4Addr::LOCALHOST)))
 }
 
-fn free() -> Result<TcpListener, Error> {
+/// Finds a `--base-port` for `meshkit-node dev` with this many regions, and nodes in each.
+///
+/// # Errors
+/// When there is none.
+pub fn free_base_port(regions: u16, nodes: u16) -> Result<String, Error> {
+    let api = (0..regions).flat_map(|region| (1..=nodes).map(move |node| REGION_OFFSET * region + node));
+    let offsets: Vec<u16> = api
+        .flat_map(|api| [api, api + RAFT_OFFSET])
+        .chain([WITNESS_OFFSET])
+        .collect();
+    reserve(&offsets).map(|base| base.to_string())
+}
+
+/// Reserves free ports at these offsets from a base, and returns the base.
+fn reserve(offsets: &[u16]) -> Result<u16, Error> {
     let count = u64::from(FREE.end - FREE.start);
+    let mut assigned = ASSIGNED.lock().unwrap_or_else(PoisonError::into_inner);
     for _ in 0..ATTEMPTS {
         // Each state has other keys.
         let random = RandomState::new().build_hasher().finish() % count;
-        let port = FREE.start + u16::try_from(random).unwrap_or_default();
-        // HTTP/3 takes the same port.
-        if ASSIGNED.lock().unwrap_or_else(PoisonError::into_inner).insert(port)
-            && let Ok(held) = TcpListener::bind((Ipv4Addr::LOCALHOST, port))
-            && UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).is_ok()
-        {
-            return Ok(held);
+        let base = FREE.start + u16::try_from(random).unwrap_or_default();
+        let ports = offsets.iter().map(|offset| base + offset);
+        if ports.clone().all(|port| !assigned.contains(&port)) && !is_any_bound(ports.clone())? {
+            assigned.extend(ports);
+            return Ok(base);
         }
     }
     Err(Error::new("no free port was found"))
+}
+
+/// Reads the kernel's socket tables. A trial bind would not do: a process that another test is starting inherits the socket,
+/// and holds the port until its `exec`.
+fn is_any_bound(mut ports: impl Iterator<Item = u16>) -> Result<bool, Error> {
+    let mut tables = String::new();
+    for table in ["/proc/self/net/tcp", "/proc/self/net/udp"] {
+        tables += &std::fs::read_to_string(table).doing(table)?;
+    }
+    // These are missing on a machine without IPv6.
+    for table in ["/proc/self/net/tcp6", "/proc/self/net/udp6"] {
+        tables += &std::fs::read_to_string(table).unwrap_or_default();
+    }
+    Ok(ports.any(|port| tables.contains(&format!(":{port:04X} "))))
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use node_harness::{DevFile, Mesh, Options, Output, Programs, Running, wait_for, wait_until};
+use node_harness::{DevFile, Mesh, Options, Output, Programs, Running, free_base_port, wait_for, wait_until};
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -88,7 +88,14 @@ fn the_children_die_with_dev_even_when_it_is_killed() {
     let data = directory.path().join("mesh");
     let mut command = programs.command("meshkit-node");
     command
-        .args(["dev", "--base-port", "0", "--nodes", "2", "--data-dir"])
+        .args([
+            "dev",
+            "--base-port",
+            &free_base_port(1, 2).unwrap(),
+            "--nodes",
+            "2",
+            "--data-dir",
+        ])
         .arg(&data);
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     let dev = Running::start(command).unwrap();
@@ -121,7 +128,14 @@ fn the_children_die_with_dev_even_when_it_is_killed() {
 fn start_regions(programs: &Programs, data: &Path, more: &[&str]) -> (Running, Value) {
     let mut command = programs.command("meshkit-node");
     command
-        .args(["dev", "--base-port", "0", "--nodes", "1", "--data-dir"])
+        .args([
+            "dev",
+            "--base-port",
+            &free_base_port(3, 1).unwrap(),
+            "--nodes",
+            "1",
+            "--data-dir",
+        ])
         .arg(data)
         .args(more);
     command.stdin(Stdio::null()).stdout(Stdio::null());
@@ -167,6 +181,12 @@ fn regions_are_ready_under_a_lease_and_restart_with_the_listed_commands() {
         command.args(&words[1..]).stderr(Stdio::null());
         Running::start(command).unwrap()
     });
+    wait_until(Duration::from_secs(60), "the restarted node", || {
+        mesh_in(&programs, second, "replication status -o json")
+            .stdout
+            .contains("answeredBy")
+    })
+    .unwrap();
     mesh_in(
         &programs,
         second,

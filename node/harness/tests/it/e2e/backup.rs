@@ -12,7 +12,7 @@ use std::{
     thread::JoinHandle,
 };
 
-use node_harness::{Mesh, Options, Output, Running, wait_for, wait_until};
+use node_harness::{Mesh, Options, Output, Running, free_addresses, wait_for, wait_until};
 use proto::v1::RegisterPeerRequest;
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -306,10 +306,7 @@ pub struct Restored {
 
 impl Restored {
     pub fn prepare(mesh: &Mesh, name: &'static str, nodes: usize) -> Self {
-        let held: Vec<_> = (0..2 * nodes)
-            .map(|_| TcpListener::bind("127.0.0.1:0").unwrap())
-            .collect();
-        let address: Vec<_> = held.iter().map(|port| port.local_addr().unwrap().to_string()).collect();
+        let address: Vec<_> = (0..nodes).flat_map(|_| free_addresses().unwrap()).collect();
         let (api, raft) = address.split_at(nodes);
         let members: String = (0..nodes)
             .map(|at| {

@@ -13,7 +13,7 @@ use api_client::{
     Client,
     shards::{Options as MapOptions, ShardMap, Token},
 };
-use node_harness::{DevFile, Mesh, Options, Programs, Running, wait_for, wait_until};
+use node_harness::{DevFile, Mesh, Options, Programs, Running, free_base_port, wait_for, wait_until};
 use proto::v1::{self, ListShardsRequest, MoveShardRequest};
 use rustix::process::Signal;
 use serde_json::Value;
@@ -666,7 +666,7 @@ fn dev_plays_peers_and_is_ready_when_every_shard_is_served() {
         .args([
             "dev",
             "--base-port",
-            "0",
+            &free_base_port(1, 3).unwrap(),
             "--peers",
             "6",
             "--shards",
