@@ -134,6 +134,12 @@ pub fn spell(duration: Duration) -> String {
     parts.join(" ")
 }
 
+/// [`spell`] for a number of milliseconds: 900000 is `15 min`.
+#[must_use]
+pub fn spell_ms(ms: u64) -> String {
+    spell(Duration::from_millis(ms))
+}
+
 fn whole_ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
@@ -149,6 +155,9 @@ mod tests {
             ("1m30s", 90_000),
             ("30s1m", 90_000),
             ("500ms", 500),
+            ("2.5s", 2_500),
+            ("1m2.5s", 62_500),
+            ("1.500000000s", 1_500),
             ("2h", 7_200_000),
             ("1d1h", 90_000_000),
             ("0", 0),

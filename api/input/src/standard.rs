@@ -33,12 +33,13 @@ pub fn is_output(path: &Path) -> bool {
 
 /// The path to open for an input file that was named on a command line. Standard input, and any other pipe such as that of
 /// `<(zcat FILE)`, is read whole, so that it can be opened as often as a file. If several arguments say `-`, all of them read
-/// the same.
+/// the same. A leading `~` is expanded.
 ///
 /// # Errors
 /// The input cannot be read or kept.
 pub fn input(named: PathBuf) -> io::Result<PathBuf> {
     static STANDARD: OnceLock<Result<(), (io::ErrorKind, String)>> = OnceLock::new();
+    let named = crate::path::expand(named);
     if is_input(&named) {
         let kept = STANDARD.get_or_init(|| keep_standard().map_err(|error| (error.kind(), error.to_string())));
         return match kept {

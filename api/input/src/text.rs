@@ -38,7 +38,7 @@ pub fn decode(file: &[u8]) -> Result<Cow<'_, str>, NotText> {
 /// The file cannot be read, or is damaged UTF-16.
 pub fn open(path: &Path) -> io::Result<Box<dyn BufRead>> {
     let mut file = BufReader::new(File::open(path)?);
-    if !matches!(file.fill_buf()?, [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {
+    if utf16(file.fill_buf()?).is_none() {
         return Ok(Box::new(file));
     }
     let mut bytes = Vec::new();
