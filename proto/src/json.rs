@@ -3,16 +3,24 @@
 //! Canonical proto JSON (camelCase names, RFC 3339 times, `"1.5s"` durations, base64 bytes) with MeshKit's rules:
 //! 64-bit integers are numbers, fields at their default are emitted while absent messages and `optional` fields are
 //! left out, unknown fields are refused, enum values are plain words that are read in any case and whose zero value
-//! is never written.
+//! is never written. The reader also takes the other spellings of proto JSON: `snake_case` names, enum numbers, quoted
+//! numbers, `1e2` for an integer, and URL-safe or unpadded base64.
 
 mod read;
+mod scalar;
+mod tree;
 mod write;
 
 use prost::Message;
 use prost_reflect::{DynamicMessage, MessageDescriptor};
 
-pub use read::{Object, VALUES_MAX, meant, scalar};
+pub use read::meant;
+pub use scalar::{DurationParser, scalar};
+pub use tree::{Object, VALUES_MAX};
 pub use write::Json;
+
+/// Maximum number of characters of a bad value that an error repeats.
+const SHOWN_CHARS_MAX: usize = 60;
 
 /// Why a text is not the JSON form of a message.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -56,13 +64,21 @@ impl std::fmt::Display for Error {
 
 impl std::error::Error for Error {}
 
+/// A caller's text, bounded and printable.
+fn shown(text: &str) -> String {
+    text.chars()
+        .take(SHOWN_CHARS_MAX)
+        .flat_map(char::escape_debug)
+        .collect()
+}
+
 /// Reads a message from JSON.
 ///
 /// # Errors
-/// The text is not one JSON object, has a field twice, a field that the message does not have, or a value that the
+/// The text is not one JSON object, has two values for a field, a field that the message does not have, or a value that the
 /// field cannot hold. The error names the field.
 pub fn read(descriptor: &MessageDescriptor, text: &[u8]) -> Result<DynamicMessage, Error> {
-    Object::parse(text)?.into_message(descriptor)
+    Object::parse(text)?.into_message(descriptor, |_| Err("a duration in seconds such as `1.5s`"))
 }
 
 /// Writes a message as JSON into `out`.

@@ -57,8 +57,57 @@ fn enum_words_come_in_any_case() {
     let error = from_slice::<ListPeersRequest>(br#"{"status":"gone"}"#).unwrap_err();
     assert_eq!(error.field, "status");
     assert!(error.detail.contains("ACTIVE, CORDONED"), "{error}");
-    from_slice::<ListPeersRequest>(br#"{"status":"STATUS_UNSPECIFIED"}"#).unwrap_err();
-    from_slice::<ListPeersRequest>(br#"{"status":1}"#).unwrap_err();
+}
+
+#[test]
+fn enums_are_read_by_known_number_and_as_unspecified() {
+    let status = |value: &str| from_slice::<ListPeersRequest>(format!(r#"{{"status":{value}}}"#).as_bytes());
+    for (value, number) in [
+        ("1", 1),
+        ("2.0", 2),
+        (r#""2""#, 2),
+        ("0", 0),
+        (r#""STATUS_UNSPECIFIED""#, 0),
+    ] {
+        assert_eq!(status(value).unwrap().status, number, "{value}");
+    }
+    for value in ["99", "-1", "1.5", "true", r#""""#] {
+        assert_eq!(status(value).unwrap_err().field, "status", "{value}");
+    }
+}
+
+#[test]
+fn bytes_are_read_in_both_base64_alphabets_with_or_without_padding() {
+    for text in ["+/8=", "+/8", "-_8=", "-_8"] {
+        let json = format!(r#"{{"signature":"{text}"}}"#);
+        let checkpoint: crate::v1::AuditCheckpoint = from_slice(json.as_bytes()).unwrap();
+        assert_eq!(checkpoint.signature, [0xfb, 0xff]);
+    }
+}
+
+#[test]
+fn integers_with_fraction_or_exponent_are_exact_or_refused() {
+    let read = |value: &str| from_slice::<DrainPeerRequest>(format!(r#"{{"ifRevision":{value}}}"#).as_bytes());
+    for (value, number) in [
+        ("100.0", 100),
+        ("1e2", 100),
+        (r#""1.5E+2""#, 150),
+        ("-0.0", 0),
+        ("999999999999999.0", 999_999_999_999_999),
+        ("18446744073709551615", u64::MAX),
+    ] {
+        assert_eq!(read(value).unwrap().if_revision, number, "{value}");
+    }
+    for value in [
+        "1e-2",
+        "-1.0",
+        "9007199254740993.0",
+        "18446744073709551616",
+        r#""NaN""#,
+        r#""inf""#,
+    ] {
+        assert_eq!(read(value).unwrap_err().field, "ifRevision", "{value}");
+    }
 }
 
 #[test]
@@ -74,7 +123,7 @@ fn refusals_name_the_field() {
     assert_eq!(field(r#"{"labels":{"zone":3}}"#), "labels.zone");
     assert_eq!(field(r#"{"labels":[]}"#), "labels");
     assert_eq!(field(r#"{"dryRun":"yes"}"#), "dryRun");
-    assert_eq!(field(r#"{"dryRun":true,"dry_run":true}"#), "dryRun");
+    assert_eq!(field(r#"{"dryRun":true,"dry_run":false}"#), "dryRun");
     for whole in [
         r"[]",
         "",
@@ -102,7 +151,6 @@ fn integers_come_as_numbers_or_strings() {
         assert_eq!(from_slice::<DrainPeerRequest>(text.as_bytes()).unwrap().if_revision, 12);
     }
     from_slice::<DrainPeerRequest>(br#"{"ifRevision":true}"#).unwrap_err();
-    from_slice::<DrainPeerRequest>(br#"{"ifRevision":1e3}"#).unwrap_err();
 }
 
 #[test]

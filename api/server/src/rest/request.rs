@@ -1,5 +1,8 @@
 //! HTTP requests to RPC messages.
 
+use std::time::Duration;
+
+use api_input::duration::ParseError;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Request, Uri, header, request::Parts as Head};
 use prost::Message;
@@ -22,6 +25,9 @@ use crate::{
 
 /// The most parameters of a query.
 const PARAMETERS_MAX: usize = 64;
+
+/// Charsets that a body may declare. The decoder recognises the encoding from the bytes.
+const CHARSETS: [&str; 6] = ["utf-8", "utf8", "us-ascii", "utf-16", "utf-16le", "utf-16be"];
 
 /// `method_not_allowed`, naming what is.
 pub(crate) fn other_verb(allowed: &[&str]) -> Error {
@@ -62,13 +68,19 @@ pub(crate) fn check_content_type(method: &Method, head: &Head) -> Result<(), Err
     let is_other_charset = |parameter: &str| {
         let (name, value) = parameter.split_once('=').unwrap_or((parameter, ""));
         let value = value.trim().trim_matches('"');
-        name.trim().eq_ignore_ascii_case("charset") && !value.eq_ignore_ascii_case("utf-8")
+        name.trim().eq_ignore_ascii_case("charset") && !CHARSETS.iter().any(|known| value.eq_ignore_ascii_case(known))
     };
-    if kind.trim().eq_ignore_ascii_case("application/json") && !parameters.split(';').any(is_other_charset) {
-        return Ok(());
+    let shown = || -> String { text.chars().take(80).flat_map(char::escape_default).collect() };
+    if !kind.trim().eq_ignore_ascii_case("application/json") {
+        return wrong(format!("`{}` is not understood here", shown()));
     }
-    let shown: String = text.chars().take(80).flat_map(char::escape_default).collect();
-    wrong(format!("`{shown}` is not understood here"))
+    if parameters.split(';').any(is_other_charset) {
+        return wrong(format!(
+            "cannot read `{}`: the charset must be UTF-8 or UTF-16",
+            shown()
+        ));
+    }
+    Ok(())
 }
 
 /// The RPC's message, encoded: fields from the path, the query and the body.
@@ -81,19 +93,7 @@ pub(crate) fn request_message(
     query: Option<&str>,
     body: &Bytes,
 ) -> Result<Vec<u8>, Error> {
-    let mut message = match method.http.body {
-        true if body.is_empty() => DynamicMessage::new(method.input.clone()),
-        true => Object::parse(body)
-            .and_then(|object| object.into_message(&method.input))
-            .map_err(invalid)?,
-        false if body.is_empty() => DynamicMessage::new(method.input.clone()),
-        false => {
-            return Err(Error::invalid(
-                "",
-                "this path takes no body; its fields come in the query",
-            ));
-        }
-    };
+    let mut message = read_body(method, body)?;
     match query.filter(|query| !query.is_empty()) {
         Some(_) if method.http.body => {
             return Err(Error::invalid(
@@ -109,7 +109,7 @@ pub(crate) fn request_message(
             .input
             .get_field_by_name(name)
             .ok_or_else(|| Error::internal("a path without its field"))?;
-        let value = json::scalar(&field.kind(), text).map_err(|error| invalid_in(&field, error))?;
+        let value = read_parameter(&field, text)?;
         if message.has_field(&field) && *message.get_field(&field) != value {
             return Err(Error::invalid(
                 field.json_name(),
@@ -121,7 +121,44 @@ pub(crate) fn request_message(
     Ok(message.encode_to_vec())
 }
 
+fn read_body(method: &Method, body: &[u8]) -> Result<DynamicMessage, Error> {
+    let text = api_input::text::decode(body).map_err(|error| {
+        Error::invalid("", format!("cannot read the body: line {} is not UTF-8", error.line))
+            .hint("encode the body as UTF-8")
+    })?;
+    if text.trim_ascii().is_empty() {
+        return Ok(DynamicMessage::new(method.input.clone()));
+    }
+    if !method.http.body {
+        return Err(Error::invalid(
+            "",
+            "this path takes no body; its fields come in the query",
+        ));
+    }
+    Object::parse(text.as_bytes())
+        .and_then(|object| object.into_message(&method.input, parse_duration))
+        .map_err(invalid)
+}
+
+fn parse_duration(text: &str) -> Result<Duration, &'static str> {
+    api_input::duration::parse(text).map_err(|error| {
+        if matches!(error, ParseError::TooLong(_)) {
+            "a shorter duration"
+        } else {
+            "a duration with units, such as `500ms`, `2.5s` or `1m30s`"
+        }
+    })
+}
+
+fn read_parameter(field: &FieldDescriptor, text: &str) -> Result<Value, Error> {
+    json::scalar(&field.kind(), text, parse_duration).map_err(|error| {
+        let field = field.json_name().to_owned();
+        invalid(json::Error { field, ..error })
+    })
+}
+
 fn read_query(message: &mut DynamicMessage, descriptor: &MessageDescriptor, query: &str) -> Result<(), Error> {
+    let mut seen = Vec::new();
     for (count, pair) in query.split('&').filter(|pair| !pair.is_empty()).enumerate() {
         if count >= PARAMETERS_MAX {
             return Err(Error::invalid(
@@ -143,15 +180,26 @@ fn read_query(message: &mut DynamicMessage, descriptor: &MessageDescriptor, quer
             let meant = json::meant(descriptor, &name);
             Error::invalid(&shown, format!("there is no parameter `{shown}` here{meant}"))
         })?;
-        let value = json::scalar(&field.kind(), &text).map_err(|error| invalid_in(&field, error))?;
+        let value = read_parameter(&field, &text).map_err(|error| {
+            if pair.contains('+') {
+                error.hint("in a query, `+` stands for a space: write a plus sign as `%2B`")
+            } else {
+                error
+            }
+        })?;
         if field.is_list() {
             if let Value::List(values) = message.get_field_mut(&field) {
                 values.push(value);
             }
-        } else if message.has_field(&field) {
-            return Err(Error::invalid(field.json_name(), "the parameter is there twice"));
-        } else {
+        } else if !seen.contains(&field.number()) {
+            seen.push(field.number());
             message.set_field(&field, value);
+        } else if *message.get_field(&field) != value {
+            let detail = format!(
+                "the parameter `{}` is there twice with different values",
+                field.json_name()
+            );
+            return Err(Error::invalid(field.json_name(), detail));
         }
     }
     Ok(())
@@ -160,13 +208,6 @@ fn read_query(message: &mut DynamicMessage, descriptor: &MessageDescriptor, quer
 fn invalid(error: json::Error) -> Error {
     let text = error.to_string();
     Error::invalid(&error.field, text)
-}
-
-fn invalid_in(field: &FieldDescriptor, error: json::Error) -> Error {
-    Error::invalid(
-        field.json_name(),
-        format!("field `{}`: {}", field.json_name(), error.detail),
-    )
 }
 
 /// The in-process gRPC request: the caller's headers, which repeat as metadata, and the message.
@@ -371,7 +412,7 @@ mod tests {
             "text/plain",
             "application/x-www-form-urlencoded",
             "application/json; charset=latin1",
-            "application/json; profile=p; charset=utf-16",
+            "application/json; profile=p; charset=utf-32",
             "application/grpc+json",
         ] {
             assert_eq!(
