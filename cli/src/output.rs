@@ -18,6 +18,7 @@ pub mod peers;
 pub mod presence;
 pub mod rebalance;
 pub mod replication;
+mod revocations;
 pub mod shards;
 pub mod status;
 pub mod style;
@@ -81,6 +82,8 @@ pub struct Look {
     pub colour: bool,
     /// What "now" is in relative times.
     pub now: Timestamp,
+    /// The width that tables must fit. Pipes and `-o wide` have none.
+    pub width: Option<usize>,
 }
 
 /// A record that can be shown.

@@ -47,6 +47,8 @@ pub struct PeerIdentity {
     pub certificate: Bytes,
     /// Certificates that were shown with it, DER, on the way to the authority.
     pub intermediates: Vec<Bytes>,
+    /// The certificate's issue time, in seconds since 1970. `None` if there is no certificate (simulation).
+    pub issued_s: Option<u64>,
     /// When the certificate ends: seconds since 1970 by the wall clock. `None` where there is none (simulation).
     pub not_after_s: Option<u64>,
     /// The certificate's key, and from when on it is valid. `None` where there is none (simulation).
@@ -62,6 +64,7 @@ impl PeerIdentity {
             uri: uri.into(),
             certificate: Bytes::new(),
             intermediates: Vec::new(),
+            issued_s: None,
             not_after_s: None,
             key: None,
             standing: Standing::default(),

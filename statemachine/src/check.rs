@@ -170,6 +170,10 @@ rules! {
     HISTORY_FREE: "history_in_use", "no retry may have to be answered from what goes";
     /// Begin of a browser's session.
     SESSIONS_BELOW_LIMIT: "resource_exhausted", "there is room for one more session";
+    /// Revoking credentials.
+    REVOCATIONS_BELOW_LIMIT: "resource_exhausted", "there is room for one more revocation";
+    /// Lifting a revocation.
+    REVOCATION_EXISTS: "not_found", "the subject has a revocation";
     /// Deciding a request for approval.
     APPROVAL_EXISTS: "not_found", "there is such a request";
     /// Deciding a request for approval.

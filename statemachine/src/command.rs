@@ -9,10 +9,10 @@ use crate::handlers::{
     AbortFailover, AdvanceDrainPeers, AdvancePlan, AdvanceReshape, ApprovePlan, ApproveStaged, BeginFailover,
     BeginMoves, BeginSession, CancelPlan, ChangeVoters, CompactHistory, CreateNamespace, CreateNamespaceWithRebalance,
     CreatePlan, DeleteNamespace, DrainPeerWithTerms, DrainPeers, EndMoveStep, EndSessions, EndStaged, EnrollCluster,
-    ExpireDrain, ExpirePlans, FinishFailover, Freeze, HandOver, HoldShard, ImportTail, MoveShard, ObservePeers,
-    PatchPeerSpec, PausePlan, PlaceCopies, Reclaim, RecordChange, RecordProgress, RejectPlan, RejectStaged,
-    ReshapeNamespace, ResumePlan, RollbackPlan, Seize, SetConfigWithWitness, SetNamespacePolicy, SetRebalancePolicy,
-    SetRebalancer, SettleVoters, ShapeNamespace,
+    ExpireDrain, ExpirePlans, FinishFailover, Freeze, HandOver, HoldShard, ImportTail, LiftRevocation, MoveShard,
+    ObservePeers, PatchPeerSpec, PausePlan, PlaceCopies, Reclaim, RecordChange, RecordProgress, RejectPlan,
+    RejectStaged, ReshapeNamespace, ResumePlan, RevokeCredentials, RollbackPlan, Seize, SetConfigWithWitness,
+    SetNamespacePolicy, SetRebalancePolicy, SetRebalancer, SettleVoters, ShapeNamespace,
 };
 use crate::{
     Checks, Event, MeshState, Origin, Position, Record, Rejection, Rule, Stamp, TimelineId,
@@ -247,6 +247,8 @@ table! {
     Seize,
     Reclaim,
     ImportTail,
+    RevokeCredentials,
+    LiftRevocation,
 }
 
 impl Command {

@@ -37,12 +37,15 @@ const ALSO: &[(&str, &str, u32)] = &[
     ("clusters.failback", "clusters.demote", SINCE),
     // An invitation adds a node.
     ("members.invite", "members.add", SINCE),
+    // Lifting a revocation gives access back, so it counts as a change of settings.
+    ("revocations.lift", "config.set", SINCE),
 ];
 
 /// Actions that need no approval, and why.
 pub const FREE: &[(&str, &str)] = &[
     ("approvals.approve", "is the agreement itself"),
     ("approvals.reject", "changes nothing else"),
+    ("credentials.revoke", "only takes access away, and cannot wait"),
     ("leader.transfer", "changes who leads, and is taken back by itself"),
     ("node.log-level", "ends by itself"),
     ("operations.cancel", "leaves things as they are"),

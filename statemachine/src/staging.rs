@@ -184,6 +184,7 @@ fn is_housekeeping(kind: Kind) -> bool {
         | Kind::Namespace
         | Kind::Shard
         | Kind::Rebalancer
+        | Kind::Revocation
         | Kind::Topology => false,
     }
 }

@@ -3,6 +3,7 @@
 mod approvals;
 mod by_peer;
 mod changes;
+mod credentials;
 mod load;
 mod plans;
 mod records;
@@ -24,7 +25,8 @@ use crate::{
     digest::Digest,
     idempotency,
     record::{
-        Certificate, Checkpoint, Cluster, Config, Mesh, Operation, Peer, PeerStatus, Session, Settings, Topology,
+        Certificate, Checkpoint, Cluster, Config, Mesh, Operation, Peer, PeerStatus, Revocation, Session, Settings,
+        Topology,
     },
     rows::HeadRow,
 };
@@ -75,6 +77,7 @@ pub struct MeshState {
     running: OrdSet<OperationId>,
     approvals: Approvals,
     sessions: OrdMap<Hash, Row<Session>>,
+    revocations: OrdMap<String, Row<Revocation>>,
     shards: Shards,
     plans: Plans,
     checkpoints: OrdMap<Revision, Row<Checkpoint>>,

@@ -350,6 +350,12 @@ methods! {
     read end_session = EndSession("AuthService", "EndSession"): EndSessionRequest -> EndSessionsResponse;
     /// Ends all sessions of a principal.
     read revoke_sessions = RevokeSessions("AuthService", "RevokeSessions"): RevokeSessionsRequest -> EndSessionsResponse;
+    /// Revokes a subject's tokens and client certificates that were issued before a time, and ends its sessions.
+    record revoke_credentials = RevokeCredentials("AuthService", "RevokeCredentials"): RevokeCredentialsRequest -> Revocation;
+    /// Lists all revocations.
+    read list_revocations = ListRevocations("AuthService", "ListRevocations"): ListRevocationsRequest -> ListRevocationsResponse;
+    /// Removes a revocation.
+    record lift_revocation = LiftRevocation("AuthService", "LiftRevocation"): LiftRevocationRequest -> Revocation;
 }
 
 fn cluster_taking_over(request: &v1::PromoteClusterRequest) -> Option<&str> {

@@ -7,8 +7,8 @@ use statemachine::{
 };
 
 use crate::{
-    approval, cluster, config, namespace, namespace::rebalance_policy, operation, peer, plan_head, rebalancer, shard,
-    time, topology,
+    approval, cluster, config, namespace, namespace::rebalance_policy, operation, peer, plan_head, rebalancer,
+    revocation, shard, time, topology,
 };
 
 /// The highest feature level of the first release.
@@ -132,7 +132,11 @@ fn outcome(unit: &Unit) -> (v1::audit_record::Outcome, String, String) {
                     lines.chain(more).collect::<Vec<_>>().join("; ")
                 }
                 None if changes.is_empty() && events.is_empty() => "unchanged".to_owned(),
-                None => unit.approval().map_or_else(|| describe_events(events), decided),
+                None => unit
+                    .approval()
+                    .map(decided)
+                    .or_else(|| changes.iter().find_map(revocation::describe))
+                    .unwrap_or_else(|| describe_events(events)),
             };
             (v1::audit_record::Outcome::Applied, String::new(), detail)
         }
@@ -220,7 +224,12 @@ pub fn record(record: &Record) -> Option<v1::audit_record::Record> {
         Record::Plan(found) => Form::RebalancePlan(plan_head(found)),
         Record::Rebalancer(found) => Form::Rebalancer(rebalancer(found)),
         Record::Topology(found) => Form::Topology(topology::topology(found)),
-        Record::Mesh(_) | Record::Checkpoint(_) | Record::Certificate(_) | Record::Session(_) | Record::PlanBody(_) => {
+        Record::Mesh(_)
+        | Record::Checkpoint(_)
+        | Record::Certificate(_)
+        | Record::Session(_)
+        | Record::Revocation(_)
+        | Record::PlanBody(_) => {
             return None;
         }
     };

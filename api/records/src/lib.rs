@@ -11,6 +11,7 @@ mod namespace;
 mod operation;
 mod peer;
 mod rebalance;
+mod revocation;
 mod shard;
 pub mod tail;
 mod topology;
@@ -28,6 +29,7 @@ pub use namespace::{hand_off, namespace, namespace_phase};
 pub use operation::{is_in_state, operation};
 pub use peer::{peer, peer_status};
 pub use rebalance::{guardrail, peer_load, plan, plan_head, plan_state, rebalancer};
+pub use revocation::revocation;
 pub use shard::{shard, shard_status};
 
 /// Milliseconds since 1970 as a time.

@@ -1,11 +1,22 @@
 //! `mesh auth …`
 
 mod can_i;
+mod lift;
+mod revocations;
+mod revoke;
 mod revoke_sessions;
 
+use api_client::Answer;
 use clap::Subcommand;
+use proto::v1::Revocation;
 
-use crate::{app::App, failure::Failure};
+use crate::{
+    app::App,
+    failure::Failure,
+    listing, mutation,
+    output::{clean, time},
+    preview,
+};
 
 /// The verbs of authorisation.
 #[derive(Debug, Subcommand)]
@@ -13,6 +24,12 @@ pub enum Verb {
     /// Whether the caller may do something; exit 1 where not. With --list, everything that there is to do
     #[command(name = "can-i")]
     CanI(can_i::Args),
+    /// Revoke a subject's tokens, client certificates and sessions; credentials issued afterwards work
+    Revoke(revoke::Args),
+    /// List the subjects whose older credentials are revoked
+    Revocations(revocations::Args),
+    /// Lift a revocation: the subject's unexpired tokens and certificates work again
+    Lift(lift::Args),
     /// End all browser sessions of a principal, on all nodes
     #[command(name = "revoke-sessions")]
     RevokeSessions(revoke_sessions::Args),
@@ -22,6 +39,27 @@ pub enum Verb {
 pub async fn run(app: &mut App<'_>, verb: Verb) -> Result<(), Failure> {
     match verb {
         Verb::CanI(args) => can_i::run(app, args).await,
+        Verb::Revoke(args) => revoke::run(app, args).await,
+        Verb::Revocations(args) => revocations::run(app, args).await,
+        Verb::Lift(args) => lift::run(app, args).await,
         Verb::RevokeSessions(args) => revoke_sessions::run(app, args).await,
     }
+}
+
+/// Shows the result of revoking or lifting. `verdict` is the new state of the credentials.
+fn show(app: &mut App<'_>, answer: &Answer<Revocation>, dry_run: bool, verdict: &str) -> Result<(), Failure> {
+    let Answer { message, meta } = answer;
+    if !app.format().is_table() {
+        let is_shown = dry_run && preview::document(app, message, meta)?;
+        return if is_shown { Ok(()) } else { listing::one(app, message) };
+    }
+    let (subject, not_before) = (clean(&message.subject), time::rfc3339(message.not_before.as_ref()));
+    let credentials = format!("credentials of {subject} issued before {not_before}");
+    if dry_run {
+        app.line(&format!(
+            "{credentials} would be {verdict} (dry run, nothing was changed)"
+        ))?;
+        return mutation::after_preview(app, meta);
+    }
+    Ok(app.line(&format!("{credentials} are {verdict}"))?)
 }

@@ -11,10 +11,10 @@ use rcgen::{
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
 
-use super::{Error, files};
+use super::{Error, files, serial};
 
 /// Certificates are valid from a little before they are made, for machines whose clocks differ.
-const BACKDATED: Duration = Duration::from_secs(300);
+pub(super) const BACKDATED: Duration = Duration::from_secs(300);
 
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -132,30 +132,25 @@ pub(super) fn name(common: &str, organization: &str) -> DistinguishedName {
 /// Sets from when and until when a certificate is valid: `days`, within `limits`.
 fn validity(params: &mut CertificateParams, days: u32, limits: Option<(Duration, SystemTime)>) -> Result<(), Error> {
     let now = SystemTime::now();
-    let (mut begin, mut end) = (Duration::ZERO, now + DAY * days);
-    if let Some((not_before, limit)) = limits {
-        begin = not_before;
-        if limit <= now {
-            return Err(Error::Invalid(
-                "the CA has expired: make a new one with `certs ca`".to_owned(),
-            ));
-        }
-        end = end.min(limit);
-    }
     let since_1970 = |time: SystemTime| {
         time.duration_since(SystemTime::UNIX_EPOCH)
             .map_err(|_| Error::Invalid("this machine's clock stands before 1970".to_owned()))
     };
+    let (mut begin, mut end) = (Duration::ZERO, now + DAY * days);
+    if let Some((not_before, limit)) = limits {
+        begin = not_before;
+        if limit <= now {
+            let expired = api_input::validity::expired(since_1970(limit)?.as_secs(), since_1970(now)?.as_secs());
+            return Err(Error::Invalid(format!(
+                "the CA {expired}. Make a new one with `meshkit-node certs ca`"
+            )));
+        }
+        end = end.min(limit);
+    }
     let epoch = rcgen::date_time_ymd(1970, 1, 1);
     params.not_before = epoch + since_1970(now)?.saturating_sub(BACKDATED).max(begin);
     params.not_after = epoch + since_1970(end)?;
-    let mut serial = [0_u8; 16];
-    aws_lc_rs::rand::fill(&mut serial).map_err(|_| Error::Crypto {
-        doing: "drawing a serial number",
-        detail: "no randomness".to_owned(),
-    })?;
-    // Positive and of full length, as RFC 5280 wants.
-    serial[0] = (serial[0] & 0x7f) | 0x40;
+    let serial = serial::draw(since_1970(now)?.as_secs())?;
     params.serial_number = Some(SerialNumber::from_slice(&serial));
     Ok(())
 }

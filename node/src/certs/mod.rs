@@ -10,6 +10,7 @@ pub mod command;
 pub mod files;
 pub mod identity;
 pub mod issue;
+pub mod serial;
 pub mod statement;
 pub mod token;
 

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use api_input::pem;
+use api_input::{pem, secret, validity};
 use api_quic::quinn::EndpointConfig;
 use api_quic::quinn::crypto::rustls::QuicServerConfig;
 use arc_swap::ArcSwap;
@@ -136,20 +136,34 @@ impl Certificates {
         Ok(Some(identity))
     }
 
-    /// When the node's certificate ends.
+    /// Returns the end of the node's certificate.
     pub fn not_after(&self) -> SystemTime {
+        SystemTime::UNIX_EPOCH + Duration::from_secs(self.not_after_s())
+    }
+
+    /// Returns the end of the node's certificate in seconds since 1970.
+    pub(super) fn not_after_s(&self) -> u64 {
         let current = self.current.load();
         let own = current.expiries.iter().find(|expiry| expiry.of == expiry::Use::Node);
-        own.map_or(SystemTime::UNIX_EPOCH, |expiry| expiry.not_after)
+        own.map_or(0, Expiry::unix_s)
     }
 
     /// Returns a warning if the own certificate expires within 30 days.
     pub fn expiry_warning(&self) -> Option<String> {
         let left = self.not_after().duration_since(SystemTime::now()).unwrap_or_default();
         if left.is_zero() {
-            return Some("the node's certificate has expired".to_owned());
+            return Some(format!(
+                "the node's certificate {}",
+                expiry::describe_expired(self.not_after_s())
+            ));
         }
-        (left < EXPIRES_SOON).then(|| format!("the node's certificate expires in {} days", left.as_secs() / 86_400))
+        (left < EXPIRES_SOON).then(|| {
+            let (days, date) = (left.as_secs() / 86_400, validity::date(self.not_after_s()));
+            format!(
+                "the node's certificate expires in {days} days, on {date}. {}",
+                expiry::RENEW
+            )
+        })
     }
 
     /// What ends first among the node's certificate and those of the authorities that it trusts.
@@ -194,6 +208,10 @@ impl ClientCertificates for Certificates {
             .verify_client_cert(leaf, intermediates, UnixTime::now());
         verified.is_ok() && identity::of_certificate(leaf).is_ok_and(|named| named == uri)
     }
+
+    fn issued_s(&self, certificate: &[u8]) -> Option<u64> {
+        crate::certs::serial::issued_s(certificate)
+    }
 }
 
 impl Loaded {
@@ -206,15 +224,21 @@ impl Loaded {
         let chain = certificates(&tls.cert_file)?;
         expiries.push(check_own(&chain, own, &tls.cert_file)?);
         let key = read(&tls.key_file)?;
+        if let Some(warning) = secret::permission_warning(&tls.key_file) {
+            tracing::warn!("{warning}");
+        }
         let key = || pem::private_key(&key).map_err(|problem| file(&tls.key_file, problem.to_string()));
         let verifier = Arc::new(NodeVerifier::new(roots.clone(), provider.clone(), own.clone()));
         // Our own certificate has to pass what we demand of others, else nobody will talk to us.
         verifier.verify_chain(&chain, UnixTime::now()).map_err(|error| {
-            Error::Mismatch(format!(
-                "{}: not signed by any authority in {} or not valid now: {error}",
-                tls.cert_file.display(),
-                tls.ca_file.display()
-            ))
+            let why = expiry::describe_error(&error)
+                .unwrap_or_else(|| format!("is not signed by any authority in {}: {error}", tls.ca_file.display()));
+            let subject = if chain.len() > 1 {
+                "a certificate of the chain"
+            } else {
+                "the certificate"
+            };
+            Error::Mismatch(format!("{}: {subject} {why}", tls.cert_file.display()))
         })?;
         let leaf = chain.first().map(|leaf| leaf.to_vec()).unwrap_or_default();
         let signer = NodeKey::new(&leaf, key()?.secret_der()).map_err(|why| file(&tls.key_file, why))?;
@@ -294,7 +318,7 @@ fn check_own(chain: &[CertificateDer<'_>], own: &Identity, path: &Path) -> Resul
     }
     let expiry = Expiry::of_node(leaf).map_err(|why| file(path, why))?;
     let left = expiry.not_after.duration_since(SystemTime::now()).unwrap_or_default();
-    if left < EXPIRES_SOON {
+    if !left.is_zero() && left < EXPIRES_SOON {
         tracing::warn!(file = %path.display(), days = left.as_secs() / 86_400, "the node's certificate expires soon");
     }
     Ok(expiry)

@@ -9,7 +9,7 @@ use rustls::pki_types::CertificateDer;
 use raft::env::{PeerIdentity, Standing, Withdraw};
 
 use super::expiry;
-use crate::certs::identity;
+use crate::certs::{identity, serial};
 
 /// Connections that have ended are forgotten when at least this many are remembered.
 const FORGET_FROM: usize = 64;
@@ -61,6 +61,7 @@ impl Standings {
             uri,
             certificate: Bytes::copy_from_slice(leaf),
             intermediates: chain.iter().skip(1).map(|der| Bytes::copy_from_slice(der)).collect(),
+            issued_s: serial::issued_s(leaf),
             not_after_s: Some(not_after.as_secs()),
             key: Some(expiry::member_key(leaf).map_err(denied)?),
             standing,

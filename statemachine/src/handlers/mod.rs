@@ -32,6 +32,7 @@ mod regions;
 mod register_peer;
 mod reshape_namespace;
 mod restore_mesh;
+mod revocations;
 mod sessions;
 mod set_config;
 mod set_witness;
@@ -78,6 +79,7 @@ pub use self::{
     register_peer::RegisterPeer,
     reshape_namespace::{AdvanceReshape, ReshapeNamespace},
     restore_mesh::{RecoverMesh, RestoreMesh},
+    revocations::{LiftRevocation, REVOCATIONS_MAX, RevokeCredentials, check_subject},
     sessions::{BeginSession, EndSessions, SESSION_MAX_MS, SESSIONS_MAX, SESSIONS_PER_SUBJECT_MAX},
     set_config::{RollbackConfig, SetConfig},
     set_witness::SetConfigWithWitness,

@@ -15,6 +15,7 @@ mod plan;
 mod plan_body;
 mod rebalance_policy;
 mod rebalancer;
+mod revocation;
 mod session;
 mod shard;
 mod topology;
@@ -49,6 +50,7 @@ pub use self::{
     plan_body::{LoadUnit, MoveReason, PeerShare, PlanBody, PlanBodyRecord, PlannedMove},
     rebalance_policy::{RebalanceMode, RebalancePolicy},
     rebalancer::{Findings, Newcomer, Outlier, Rebalancer, RebalancerState},
+    revocation::Revocation,
     session::{Held, Session},
     shard::{Cause, FencingToken, Move, MoveStep, Shard, ShardId, ShardStatus},
     topology::{Enrolled, Failover, FailoverStep, Hold, TailImport, Topology, Voter, VoterConfig, VoterVersion},
@@ -116,6 +118,8 @@ pub enum Kind {
     Rebalancer = 14,
     /// The replication state: at most one record.
     Topology = 15,
+    /// The revocation of a subject's credentials.
+    Revocation = 16,
 }
 
 impl Kind {
@@ -138,6 +142,7 @@ impl Kind {
             Self::PlanBody => "rebalance-plan-body",
             Self::Rebalancer => "rebalancer",
             Self::Topology => "topology",
+            Self::Revocation => "revocation",
         }
     }
 }
@@ -178,6 +183,8 @@ pub enum Record {
     Rebalancer(Arc<Rebalancer>),
     /// The replication state.
     Topology(Arc<Topology>),
+    /// The revocation of a subject's credentials.
+    Revocation(Arc<Revocation>),
 }
 
 /// How records are encoded. The order is part of the encoding: add at the end, remove nothing.
@@ -222,6 +229,8 @@ enum Stored {
     Topology(Arc<Topology>),
     /// Level 3: settings with [`Config::witness`].
     ConfigWithWitness(Arc<Config>, String),
+    /// Level 3.
+    Revocation(Arc<Revocation>),
 }
 
 impl From<Record> for Stored {
@@ -264,6 +273,7 @@ impl From<Record> for Stored {
             Record::PlanBody(record) => Self::PlanBody(record),
             Record::Rebalancer(record) => Self::Rebalancer(record),
             Record::Topology(record) => Self::Topology(record),
+            Record::Revocation(record) => Self::Revocation(record),
         }
     }
 }
@@ -299,6 +309,7 @@ impl TryFrom<Stored> for Record {
             Stored::PlanBody(record) => Self::PlanBody(record),
             Stored::Rebalancer(record) => Self::Rebalancer(record),
             Stored::Topology(record) => Self::Topology(record),
+            Stored::Revocation(record) => Self::Revocation(record),
             Stored::ConfigWithWitness(mut record, witness) => {
                 Arc::make_mut(&mut record).witness = Some(witness);
                 Self::Config(record)
@@ -345,6 +356,7 @@ impl Record {
             Self::PlanBody(_) => Kind::PlanBody,
             Self::Rebalancer(_) => Kind::Rebalancer,
             Self::Topology(_) => Kind::Topology,
+            Self::Revocation(_) => Kind::Revocation,
         }
     }
 
@@ -367,6 +379,7 @@ impl Record {
             Self::PlanBody(body) => body.id.to_string(),
             Self::Rebalancer(_) => Rebalancer::ID.to_owned(),
             Self::Topology(_) => Topology::ID.to_owned(),
+            Self::Revocation(revocation) => revocation.subject.clone(),
         }
     }
 
@@ -389,6 +402,7 @@ impl Record {
             Self::PlanBody(record) => &record.meta,
             Self::Rebalancer(record) => &record.meta,
             Self::Topology(record) => &record.meta,
+            Self::Revocation(record) => &record.meta,
         }
     }
 
@@ -409,6 +423,7 @@ impl Record {
             Self::PlanBody(record) => Arc::make_mut(record).meta = meta,
             Self::Rebalancer(record) => Arc::make_mut(record).meta = meta,
             Self::Topology(record) => Arc::make_mut(record).meta = meta,
+            Self::Revocation(record) => Arc::make_mut(record).meta = meta,
         }
     }
 

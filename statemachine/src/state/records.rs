@@ -49,6 +49,7 @@ impl MeshState {
                 .sessions
                 .get(&Hash::parse(id)?)
                 .map(|row| Record::Session(row.record.clone())),
+            Kind::Revocation => Some(Record::Revocation(self.revocations.get(id)?.record.clone())),
             Kind::Namespace => {
                 let row = self.shards.namespaces.get(id);
                 row.map(|row| Record::Namespace(row.record.clone()))
@@ -114,6 +115,7 @@ impl MeshState {
             Kind::Certificate => self.certificates.remove(&Hash::parse(id)?).map(|row| row.hash),
             Kind::Approval => self.approvals.remove(id),
             Kind::Session => self.sessions.remove(&Hash::parse(id)?).map(|row| row.hash),
+            Kind::Revocation => self.revocations.remove(id).map(|row| row.hash),
             Kind::Namespace => self.shards.namespaces.remove(id).map(|row| row.hash),
             Kind::Shard => self.shards.remove(&id.parse().ok()?),
             Kind::Plan => self.plans.heads.remove(id).map(|row| row.hash),
@@ -162,6 +164,10 @@ impl MeshState {
             Record::Session(record) => self
                 .sessions
                 .insert(record.id, Row { record, hash })
+                .map(|row| row.hash),
+            Record::Revocation(record) => self
+                .revocations
+                .insert(record.subject.clone(), Row { record, hash })
                 .map(|row| row.hash),
             Record::Namespace(record) => {
                 let namespaces = &mut self.shards.namespaces;

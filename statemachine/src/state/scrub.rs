@@ -125,6 +125,7 @@ impl MeshState {
         let records = records.chain(self.plans.bodies.values().map(|row| row.shown(Record::PlanBody)));
         let records = records.chain(self.plans.rebalancer.iter().map(|row| row.shown(Record::Rebalancer)));
         let records = records.chain(self.sessions.values().map(|row| row.shown(Record::Session)));
+        let records = records.chain(self.revocations.values().map(|row| row.shown(Record::Revocation)));
         let mut records = records.chain(self.checkpoints.values().map(|row| row.shown(Record::Checkpoint)));
         let go_on = records.try_fold(true, |go_on, (record, hash)| {
             let (kind, id) = (record.kind(), record.id());

@@ -22,6 +22,7 @@ mod protection;
 mod regions;
 mod rejection_samples;
 mod reshape;
+mod revocations;
 mod room;
 mod sessions;
 mod shards;

@@ -12,6 +12,7 @@ use proptest::prelude::*;
 
 use crate::backup;
 use crate::plans::generator::{self, PlanStep};
+use crate::revocations::{lift, revoke};
 use crate::world::{World, key, peer_id, register};
 
 #[derive(Debug, Clone)]
@@ -51,6 +52,8 @@ pub enum Step {
     BeginSession(u8),
     /// Ends that of one of them, or all.
     EndSessions(Option<u8>),
+    Revoke,
+    LiftRevocation,
     /// A command of the rebalancer, or one that leads up to it.
     Plan(PlanStep),
 }
@@ -122,6 +125,7 @@ pub fn step() -> impl Strategy<Value = (Step, Option<u8>)> {
         1 => Just(Step::EndStaged),
         2 => (0_u8..40).prop_map(Step::BeginSession),
         1 => proptest::option::of(0_u8..40).prop_map(Step::EndSessions),
+        1 => prop_oneof![Just(Step::Revoke), Just(Step::LiftRevocation)],
         16 => generator::step().prop_map(Step::Plan),
     ];
     (step, proptest::option::weighted(0.3, 0_u8..6))
@@ -266,6 +270,8 @@ pub fn command(step: &Step, world: &World) -> Option<Command> {
             id: n.map(|n| Hash([n; 32])),
         }
         .into(),
+        Step::Revoke => revoke("alice", None),
+        Step::LiftRevocation => lift("alice"),
         Step::Plan(step) => generator::command(*step, world)?,
         Step::Wait(_) => return None,
     })

@@ -556,5 +556,8 @@ services! {
         get_session = "GetSession" (GetSessionRequest) -> Session;
         end_session = "EndSession" (EndSessionRequest) -> EndSessionsResponse;
         revoke_sessions = "RevokeSessions" (RevokeSessionsRequest) -> EndSessionsResponse;
+        revoke_credentials = "RevokeCredentials" (RevokeCredentialsRequest) -> Revocation;
+        list_revocations = "ListRevocations" (ListRevocationsRequest) -> ListRevocationsResponse;
+        lift_revocation = "LiftRevocation" (LiftRevocationRequest) -> Revocation;
     }
 }

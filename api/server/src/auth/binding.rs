@@ -98,7 +98,12 @@ impl Bindings {
     ///
     /// # Errors
     /// It is bound as a peer's, and is no peer's name.
-    pub(super) fn principal(&self, uri: &str, expires_s: Option<u64>) -> Result<Option<Arc<Principal>>, String> {
+    pub(super) fn principal(
+        &self,
+        uri: &str,
+        issued_s: Option<u64>,
+        expires_s: Option<u64>,
+    ) -> Result<Option<Arc<Principal>>, String> {
         let Some(path) = uri.strip_prefix(&prefix(self.mesh.as_str())) else {
             return Ok(None);
         };
@@ -123,6 +128,7 @@ impl Bindings {
             scope,
             peer,
             proof: Proof::Certificate,
+            issued_s,
             expires_s,
             session: None,
         })))

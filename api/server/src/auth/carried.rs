@@ -26,6 +26,9 @@ const CHAIN_MAX: usize = 8;
 pub trait ClientCertificates: Send + Sync + 'static {
     /// Returns true if a trusted authority signed the chain, its leaf names `uri`, and it is valid now.
     fn trusts(&self, uri: &str, chain: &[Vec<u8>]) -> bool;
+
+    /// Returns the issue time of a certificate (DER), in seconds since 1970.
+    fn issued_s(&self, certificate: &[u8]) -> Option<u64>;
 }
 
 /// Returns true if a request with this proof may be forwarded between clusters.
@@ -112,6 +115,7 @@ impl Authenticator {
             return Err(unauthenticated("the caller's certificate is not trusted by the leader"));
         }
         let identity = PeerIdentity {
+            issued_s: self.clients.get().and_then(|clients| clients.issued_s(chain.first()?)),
             not_after_s: expires_s.map(|end| end.saturating_sub(1)),
             ..PeerIdentity::stated(uri)
         };

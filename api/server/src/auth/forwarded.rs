@@ -86,6 +86,8 @@ impl Forwarded {
                 scope,
                 peer,
                 proof: Proof::parse(&form.proof)?,
+                // The receiver reads it from the forwarded credential.
+                issued_s: None,
                 expires_s: form.expires_s,
                 session: form.session.map(std::borrow::Cow::into_owned),
             }),

@@ -1,5 +1,6 @@
 //! Tokens: which keys sign them, and what has to be in them.
 
+use api_input::validity;
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use jsonwebtoken::{Algorithm, DecodingKey};
 use proto::{codes::Code, methods::Scope};
@@ -7,7 +8,7 @@ use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::Value;
 use statemachine::MeshId;
 
-use super::{InvalidAuth, JwtConfig, Principal, Proof, expired, grant::Grant, jwks, unauthenticated};
+use super::{InvalidAuth, JwtConfig, Principal, Proof, grant::Grant, jwks, unauthenticated};
 use crate::Error;
 
 /// The longest subject, in bytes: it goes into every audit record.
@@ -46,6 +47,9 @@ struct Claims {
     sub: Option<String>,
     exp: Option<Time>,
     nbf: Option<Time>,
+    /// The issue time. It is ignored if it is not a number.
+    #[serde(default)]
+    iat: Value,
     /// Words between spaces (RFC 8693 §4.2), or a list of them, as some providers write it.
     #[serde(default)]
     scope: Value,
@@ -194,21 +198,15 @@ impl Verifier {
         if !audience.include(self.mesh.as_str()) {
             return Err(unauthenticated("the token is for another mesh"));
         }
-        let end = end.seconds().saturating_add(self.leeway_s);
+        let expires_s = end.seconds();
+        let end = expires_s.saturating_add(self.leeway_s);
         if end <= now_s {
-            return Err(expired());
+            return Err(expired(expires_s, now_s));
         }
-        if claims
-            .nbf
-            .is_some_and(|begin| begin.seconds() > now_s.saturating_add(self.leeway_s))
+        if let Some(begin_s) = claims.nbf.map(Time::seconds)
+            && begin_s > now_s.saturating_add(self.leeway_s)
         {
-            return Err(Error::new(
-                Code::Unauthenticated,
-                "the token is not valid yet, by this node's clock",
-            )
-            .hint(
-                "the clock of this node or of the token's issuer is off: ask another node, and see `mesh status` there",
-            ));
+            return Err(not_yet_valid(begin_s, now_s));
         }
         if subject.is_empty() || subject.len() > SUBJECT_BYTES_MAX || subject.chars().any(char::is_control) {
             return Err(unauthenticated(
@@ -220,15 +218,42 @@ impl Verifier {
         }
         let scopes = scopes(&claims.scope);
         let Grant { scope, peer } = Grant::of(&self.mesh, &subject, scopes).map_err(unauthenticated)?;
+        // A time in the future, such as one in milliseconds, would escape every revocation.
+        let issued_s = [Time::deserialize(&claims.iat).ok(), claims.nbf]
+            .into_iter()
+            .flatten()
+            .map(Time::seconds)
+            .find(|issued_s| *issued_s <= now_s.saturating_add(self.leeway_s));
         Ok(Principal {
             scope,
             peer,
             subject,
             proof: Proof::Jwt,
+            issued_s,
             expires_s: Some(end),
             session: None,
         })
     }
+}
+
+fn expired(expires_s: u64, now_s: u64) -> Error {
+    let when = validity::expired(expires_s, now_s);
+    Error::new(
+        Code::CredentialExpired,
+        format!("the token {when}, by this node's clock"),
+    )
+    .hint(
+        "get a new token from your identity provider or with `meshkit-node certs token`; if a new one is refused too, \
+         this node's clock is off: ask another node, and see `mesh status` there",
+    )
+}
+
+fn not_yet_valid(begin_s: u64, now_s: u64) -> Error {
+    let when = validity::not_yet_valid(begin_s, now_s);
+    Error::new(Code::Unauthenticated, format!("the token {when}, by this node's clock")).hint(
+        "wait until then; if the token should be valid now, the clock of this node or of the issuer is off: ask another \
+         node, and see `mesh status` there",
+    )
 }
 
 /// The keys of a file, one block after the other: while keys are replaced, old and new ones count.

@@ -14,6 +14,7 @@ mod grant;
 mod identity;
 mod jwks;
 mod jwt;
+pub(crate) mod revocation;
 pub(crate) mod session;
 
 use std::{
@@ -80,6 +81,8 @@ pub struct Principal {
     pub peer: Option<PeerId>,
     /// How the caller proved it.
     pub proof: Proof,
+    /// The issue time of the token or certificate, in seconds since 1970, if it is known.
+    pub issued_s: Option<u64>,
     /// When the credential ends, seconds since 1970.
     pub expires_s: Option<u64>,
     /// With a session: its id.
@@ -193,6 +196,13 @@ impl Authenticator {
         (identity.mesh == self.mesh).then_some(identity)
     }
 
+    /// Returns true if the request has a token whose verification result is not cached.
+    pub(crate) fn needs_signature_check(&self, headers: &HeaderMap, now_s: u64) -> bool {
+        let value = headers.get(header::AUTHORIZATION);
+        let token = value.and_then(|value| bearer_token(value.as_bytes()));
+        token.is_some_and(|token| self.rules.load().verified.get(token, now_s).is_none())
+    }
+
     /// Who sends a request.
     ///
     /// # Errors
@@ -230,6 +240,7 @@ impl Rules {
                     scope: Some(Scope::Admin),
                     peer: None,
                     proof: Proof::Loopback,
+                    issued_s: None,
                     expires_s: None,
                     session: None,
                 })
@@ -250,14 +261,18 @@ impl Rules {
             .hint("get a certificate from a current authority and connect again"));
         }
         if identity.has_expired(now_s) {
+            let expired = api_input::validity::expired(identity.not_after_s.unwrap_or_default(), now_s);
             return Err(
-                Error::new(Code::CredentialExpired, "the client certificate has expired")
+                Error::new(Code::CredentialExpired, format!("the client certificate {expired}"))
                     .hint("renew the certificate (`meshkit-node certs renew`) and connect again"),
             );
         }
         // A certificate's last second still counts; an end is the first moment that does not.
         let end = identity.not_after_s.map(|last| last.saturating_add(1));
-        let found = self.bindings.principal(&identity.uri, end).map_err(unauthenticated)?;
+        let found = self
+            .bindings
+            .principal(&identity.uri, identity.issued_s, end)
+            .map_err(unauthenticated)?;
         found.ok_or_else(|| {
             unauthenticated(format!(
                 "the certificate's name `{}` is not bound to a subject here",
@@ -267,33 +282,22 @@ impl Rules {
     }
 
     fn bearer(&self, value: &[u8], now_s: u64) -> Result<Arc<Principal>, Error> {
-        let token = match value.split_at_checked(7) {
-            Some((scheme, token)) if scheme.eq_ignore_ascii_case(b"bearer ") => token.trim_ascii(),
-            _ => {
-                return Err(unauthenticated(
-                    "the Authorization header is not of the form `Bearer <token>`",
-                ));
-            }
-        };
+        let token = bearer_token(value)
+            .ok_or_else(|| unauthenticated("the Authorization header is not of the form `Bearer <token>`"))?;
         if token.len() > self.token_bytes_max {
             return Err(unauthenticated("the token is too long"));
         }
         let Some(verifier) = &self.jwt else {
             return Err(unauthenticated("this node accepts no tokens"));
         };
-        let principal = match self.verified.get(token) {
-            Some(principal) => principal,
-            None => {
-                let principal = Arc::new(verifier.verify(token, now_s)?);
-                self.verified.put(token, &principal, now_s);
-                principal
-            }
-        };
-        if principal.expires_s.is_some_and(|end| end <= now_s) {
-            return Err(expired());
-        }
-        Ok(principal)
+        self.verified
+            .get_or_verify(token, now_s, || verifier.verify(token, now_s))
     }
+}
+
+fn bearer_token(value: &[u8]) -> Option<&[u8]> {
+    let (scheme, token) = value.split_at_checked(7)?;
+    scheme.eq_ignore_ascii_case(b"bearer ").then(|| token.trim_ascii())
 }
 
 fn is_loopback(address: SocketAddr) -> bool {
@@ -303,13 +307,6 @@ fn is_loopback(address: SocketAddr) -> bool {
 pub(crate) fn unauthenticated(detail: impl Into<String>) -> Error {
     Error::new(Code::Unauthenticated, detail)
         .hint("send `Authorization: Bearer <token>`, or connect with a client certificate that is bound to a subject")
-}
-
-fn expired() -> Error {
-    Error::new(Code::CredentialExpired, "the token has expired, by this node's clock").hint(
-        "get a new token and send the request again; if a new one is refused too, this node's clock is off: ask another \
-         node, and see `mesh status` there",
-    )
 }
 
 #[cfg(test)]

@@ -148,6 +148,7 @@ pub(crate) fn principal(session: &Session, now_ms: u64) -> Result<Arc<Principal>
         scope: scope(session.held),
         peer: None,
         proof: Proof::Session,
+        issued_s: None,
         expires_s: Some(session.expires_ms / 1000),
         session: Some(session.id.to_string()),
     }))

@@ -161,6 +161,26 @@ fn bad_tokens_are_refused() {
     );
 }
 
+#[test]
+fn cached_results_end_when_the_token_becomes_valid_or_expires() {
+    let (pair, pem) = key();
+    let auth = authenticator(&config(pem));
+    let mut claims = claims();
+    claims["nbf"] = json!(NOW_S + 1);
+    let token = bearer(&sign(&pair, &header(), &claims));
+    for (now_s, expected) in [
+        (NOW_S, Some(Code::Unauthenticated)),
+        (NOW_S + 1, None),
+        (NOW_S + 60, Some(Code::CredentialExpired)),
+    ] {
+        for is_first in [true, false] {
+            assert_eq!(auth.needs_signature_check(&token, now_s), is_first);
+            let result = auth.principal(&conn(None), &token, now_s);
+            assert_eq!(result.err().map(|error| error.code()), expected);
+        }
+    }
+}
+
 /// RFC 7515 §4 and RFC 7519 §4: what is not understood is ignored, unless the token says that it must not be.
 #[test]
 fn tokens_may_hold_what_is_not_understood() {
@@ -537,6 +557,7 @@ fn forwarded() -> Forwarded {
             scope: Some(Scope::Operate),
             peer: Some(PeerId::new("p1").unwrap()),
             proof: Proof::Jwt,
+            issued_s: None,
             expires_s: Some(7),
             session: Some("s1".into()),
         }),

@@ -4,14 +4,14 @@ use std::{sync::Arc, time::Duration};
 
 use proto::methods::Scope;
 use raft::Consistency;
-use statemachine::{Hash, Origin, Refusal, Role, State};
+use statemachine::{Origin, Refusal, Role, State};
 use tokio::time::Instant;
 
 use super::Core;
 use crate::{
     Error,
     auth::{
-        NodeIdentity, Principal,
+        NodeIdentity, Principal, revocation,
         session::{self, Secret},
     },
     call::{AuditSource, Call},
@@ -75,7 +75,7 @@ impl Core {
         if here.state().role() == Role::Fenced {
             return Err(session::unknown());
         }
-        let session = match here.state().mesh.session(id) {
+        let session = match here.state().mesh.accepted_session(id) {
             Some(session) => session.clone(),
             None => {
                 // Made-up secrets cost a share of a round that readers make anyway, and only so many at once.
@@ -84,22 +84,24 @@ impl Core {
                 let view = match self.is_standby() {
                     // A session that has just begun is still being replicated.
                     true => {
-                        self.wait_for(until, |state: &State| state.mesh.session(id).is_some())
+                        self.wait_for(until, |state: &State| state.mesh.accepted_session(id).is_some())
                             .await
                     }
                     false => self.handle.read(Consistency::Linearizable, until).await?,
                 };
-                view.state().mesh.session(id).cloned().ok_or_else(session::unknown)?
+                view.state()
+                    .mesh
+                    .accepted_session(id)
+                    .cloned()
+                    .ok_or_else(session::unknown)?
             }
         };
         session::principal(&session, self.clock.wall_ms())
     }
 
-    /// Returns false if the caller uses a session that has ended.
-    pub(crate) fn session_stands(&self, principal: &Principal) -> bool {
-        let Some(id) = &principal.session else { return true };
-        let view = self.handle.view();
-        Hash::parse(id).is_some_and(|id| view.state().mesh.session(id).is_some())
+    /// Refuses a caller whose credential is revoked or whose session has ended, by this node's state.
+    pub(crate) fn check_not_revoked(&self, principal: &Principal) -> Result<(), Error> {
+        revocation::check(&self.handle.view().state().mesh, principal)
     }
 
     /// Checks that the caller holds `mesh.admin`, which forcing an action requires. A refusal is audited.

@@ -6,7 +6,10 @@ use statemachine::{Conditions, Revision, audit::request_hash};
 
 use crate::{
     Error,
-    wire::headers::{self, IDEMPOTENCY_KEY, REASON, TICKET},
+    wire::{
+        etags::EtagList,
+        headers::{self, IDEMPOTENCY_KEY, REASON, TICKET},
+    },
 };
 
 /// What every mutation of the mesh can say beside what it changes.
@@ -16,7 +19,8 @@ pub(crate) struct Options {
     pub(super) ticket: String,
     pub(super) dry_run: bool,
     pub(super) confirm: String,
-    pub(super) if_match: String,
+    pub(super) if_match: EtagList,
+    pub(super) if_none_match: EtagList,
     pub(super) idempotency_key: String,
     pub(super) if_revision: u64,
 }
@@ -37,7 +41,8 @@ macro_rules! mutations {
                         ticket: std::mem::take(&mut self.ticket),
                         dry_run: std::mem::take(&mut self.dry_run),
                         confirm: std::mem::take(&mut self.confirm),
-                        if_match: std::mem::take(&mut self.if_match),
+                        if_match: EtagList::from_field(&std::mem::take(&mut self.if_match)),
+                        if_none_match: EtagList::default(),
                         idempotency_key: std::mem::take(&mut self.idempotency_key),
                         if_revision: std::mem::take(&mut self.if_revision),
                     }
@@ -88,13 +93,15 @@ mutations! {
     PauseRebalancePlanRequest,
     ResumeRebalancePlanRequest,
     RollbackRebalancePlanRequest,
+    RevokeCredentialsRequest,
+    LiftRevocationRequest,
 }
 
 impl Options {
     /// Adds what the headers say.
     pub(super) fn merge(self, headers: &HeaderMap) -> Result<Self, Error> {
-        let given = headers::etag(headers, header::IF_MATCH.as_str())?.unwrap_or_default();
-        let body = self.if_match.trim_matches('"');
+        let given = EtagList::from_header(headers, &header::IF_MATCH)?;
+        let body = self.if_match;
         if !given.is_empty() && !body.is_empty() && given != body {
             return Err(Error::invalid(
                 "ifMatch",
@@ -105,7 +112,8 @@ impl Options {
             reason: headers::words(headers, REASON, "reason", &self.reason)?.into_owned(),
             ticket: headers::words(headers, TICKET, "ticket", &self.ticket)?.into_owned(),
             dry_run: headers::dry_run(headers, self.dry_run)?,
-            if_match: if given.is_empty() { body } else { given }.to_owned(),
+            if_match: if given.is_empty() { body } else { given },
+            if_none_match: EtagList::from_header(headers, &header::IF_NONE_MATCH)?,
             idempotency_key: headers::agree(headers, IDEMPOTENCY_KEY, "idempotencyKey", &self.idempotency_key)?
                 .into_owned(),
             confirm: self.confirm,
@@ -113,22 +121,18 @@ impl Options {
         })
     }
 
-    pub(super) fn conditions(&self, headers: &HeaderMap) -> Result<Conditions, Error> {
-        let if_absent = match headers::etag(headers, header::IF_NONE_MATCH.as_str())? {
-            None => false,
-            Some("*") => true,
-            Some(_) => {
-                return Err(Error::invalid(
-                    "if-none-match",
-                    "a mutation takes `If-None-Match: *` only",
-                ));
-            }
-        };
-        Ok(Conditions {
-            if_match: (!self.if_match.is_empty()).then(|| self.if_match.clone()),
-            if_absent,
+    /// Returns the conditions for apply. The text of a list or of a weak ETag equals no ETag, so it fails by default.
+    pub(super) fn conditions(&self) -> Conditions {
+        Conditions {
+            if_match: (!self.if_match.is_empty()).then(|| self.if_match.to_string()),
+            if_absent: self.if_none_match.is_wildcard(),
             if_revision: (self.if_revision != 0).then_some(Revision(self.if_revision)),
-        })
+        }
+    }
+
+    /// Returns true if `If-None-Match` names ETags.
+    pub(super) fn excludes_etags(&self) -> bool {
+        !self.if_none_match.is_empty() && !self.if_none_match.is_wildcard()
     }
 
     /// Hash over method, target, body and conditions: the same request over REST and gRPC has the same.
@@ -138,20 +142,24 @@ impl Options {
     pub(super) fn request_hash(&self, path: &str, body: &[u8], conditions: &Conditions) -> statemachine::Hash {
         let revision = self.if_revision.to_be_bytes();
         let absent = [u8::from(conditions.if_absent)];
-        request_hash(&[
+        let if_match = self.if_match.to_string();
+        let excluded = self.excludes_etags().then(|| self.if_none_match.to_string());
+        let mut parts = vec![
             path.as_bytes(),
             body,
-            self.if_match.as_bytes(),
+            if_match.as_bytes(),
             &absent,
             &revision,
             self.reason.as_bytes(),
             self.ticket.as_bytes(),
-        ])
+        ];
+        parts.extend(excluded.as_deref().map(str::as_bytes));
+        request_hash(&parts)
     }
 
     /// What makes an operation is no change of one record, so no ETag can be meant.
     pub(super) fn check_no_etag(&self, conditions: &Conditions) -> Result<(), Error> {
-        if conditions.if_match.is_none() && !conditions.if_absent {
+        if conditions.if_match.is_none() && !conditions.if_absent && !self.excludes_etags() {
             return Ok(());
         }
         let why =
@@ -212,14 +220,11 @@ mod tests {
         .into_iter()
         .collect();
         let merged = options.clone().merge(&headers).unwrap();
-        assert_eq!(
-            (merged.reason.as_str(), merged.ticket.as_str(), merged.if_match.as_str()),
-            ("why", "CHG-1", "e-1")
-        );
+        assert_eq!((merged.reason.as_str(), merged.ticket.as_str()), ("why", "CHG-1"));
         assert!(merged.dry_run);
-        assert_eq!(merged.conditions(&headers).unwrap().if_match.as_deref(), Some("e-1"));
+        assert_eq!(merged.conditions().if_match.as_deref(), Some("e-1"));
         let other = Options {
-            if_match: "e-2".into(),
+            if_match: EtagList::from_field("e-2"),
             ..options
         };
         assert_eq!(other.merge(&headers).unwrap_err().problem().field, "ifMatch");
@@ -243,7 +248,7 @@ mod tests {
         let options = Options {
             reason: "why".into(),
             ticket: "OPS-1".into(),
-            if_match: "e-1".into(),
+            if_match: EtagList::from_field("e-1"),
             if_revision: 7,
             ..Options::default()
         };

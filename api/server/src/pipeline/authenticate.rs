@@ -61,17 +61,18 @@ impl Pipeline {
                     let why = "cannot accept a request forwarded by another cluster: it has no token or session";
                     return Err(Error::new(Code::Unauthenticated, why));
                 }
-                if forwarded.principal.expires_s.is_some_and(|end| end <= now_s) {
-                    return Err(Error::new(
-                        Code::CredentialExpired,
-                        "the caller's credential has expired",
-                    ));
-                }
-                let principal = self.forwarded_caller(&forwarded.principal, head, now_s).await?;
-                tracing::debug!(via = %via.node, cluster = %via.cluster, request_id = %exchange.request_id, "forwarded");
                 exchange.transport = forwarded.transport;
                 exchange.address = forwarded.address;
                 exchange.forwarded = true;
+                if let Some(end_s) = forwarded.principal.expires_s.filter(|end| *end <= now_s) {
+                    let expired = api_input::validity::expired(end_s, now_s);
+                    let detail = format!("the caller's credential {expired}, by the leader's clock");
+                    return Err(Error::new(Code::CredentialExpired, detail)
+                        .hint("renew it; if a new one is refused too, check the nodes' clocks with `mesh status`"));
+                }
+                let principal = self.forwarded_caller(&forwarded.principal, head, now_s).await?;
+                self.core.check_not_revoked(&principal)?;
+                tracing::debug!(via = %via.node, cluster = %via.cluster, request_id = %exchange.request_id, "forwarded");
                 return Ok(Caller {
                     principal,
                     hop: Some(hop),
@@ -91,6 +92,7 @@ impl Pipeline {
             Some(secret) => self.core.in_session(&secret).await?,
             None => self.core.auth.principal(conn, &head.headers, now_s)?,
         };
+        self.core.check_not_revoked(&principal)?;
         Ok(Caller {
             principal,
             hop: None,

@@ -32,7 +32,7 @@ impl Pipeline {
             true => Ok(()),
             false => self.rate_limiter.take(subject, Instant::now()),
         };
-        let permit = counted.and_then(|()| self.core.permits.request(subject));
+        let permit = counted.and_then(|()| self.core.permits.request(caller.principal.as_ref().into()));
         permit.inspect_err(|error| {
             if let (RequestTarget::Rpc(method, form), Code::RateLimited) = (target, error.code()) {
                 let record = match form {
@@ -79,7 +79,9 @@ impl Pipeline {
 
 /// Checks that the caller holds the method's scope and that the request is not a cross-site forgery.
 pub(super) fn check(method: &Method, caller: &Caller, head: &Head) -> Result<(), Error> {
-    caller.principal.require(method.scope)?;
+    if !caller.principal.may_call(method) {
+        return caller.principal.require(method.scope);
+    }
     // The member that received a forwarded request has made the browser checks.
     if caller.hop.is_some() {
         return Ok(());
@@ -90,10 +92,16 @@ pub(super) fn check(method: &Method, caller: &Caller, head: &Head) -> Result<(),
         if method.http.verb != HttpVerb::Get {
             session::check_csrf(&head.headers)?;
         }
-    } else if method.mutation {
+    } else if has_effect(method) {
         browser::check(proof, head)?;
     }
     Ok(())
+}
+
+/// Returns true if the method may change anything. Ending sessions or setting a log level is no `mutation`, for example.
+fn has_effect(method: &Method) -> bool {
+    // A backup is a GET that writes to the audit trail.
+    method.http.verb != HttpVerb::Get || method.action == "backup.save"
 }
 
 /// Returns the record that a REST path names, such as `peer/p1`, or an empty string.

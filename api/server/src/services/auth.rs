@@ -7,7 +7,9 @@ use proto::{
     methods::{self, Scope},
     v1::{self, auth_service_server::AuthService},
 };
-use statemachine::{BeginSession, Command, Conditions, EndSessions, Hash, Outcome, Rejection, Revision};
+use statemachine::{
+    BeginSession, Command, Conditions, EndSessions, Hash, LiftRevocation, Outcome, Rejection, Revision, check_subject,
+};
 use tonic::{Request, Response, Status, metadata::MetadataMap};
 
 use super::{Api, ServiceRequest};
@@ -32,7 +34,7 @@ impl AuthService for Api {
             })?;
             let principal = &received.call.principal;
             let answer = v1::CanIResponse {
-                allowed: principal.holds(needed),
+                allowed: methods::by_action(what).map_or(principal.holds(needed), |method| principal.may_call(method)),
                 principal: principal.subject.clone(),
                 scopes: scopes(principal),
                 needed: needed.as_str().to_owned(),
@@ -52,7 +54,7 @@ impl AuthService for Api {
             let action = |method: &methods::Method| v1::list_actions_response::Action {
                 action: method.action.clone(),
                 needed: method.scope.as_str().to_owned(),
-                allowed: principal.holds(method.scope),
+                allowed: principal.may_call(method),
                 mutation: method.mutation,
                 rest: format!("{} {}", method.http.verb.as_str(), method.http.template.text),
             };
@@ -114,6 +116,32 @@ impl AuthService for Api {
         self.answer(request, |received| self.sessions_are_revoked(received))
             .await
     }
+
+    async fn revoke_credentials(
+        &self,
+        request: Request<v1::RevokeCredentialsRequest>,
+    ) -> Result<Response<v1::Revocation>, Status> {
+        self.answer_mutation(request, |context, message| self.revoke(context, message))
+            .await
+    }
+
+    async fn list_revocations(
+        &self,
+        request: Request<v1::ListRevocationsRequest>,
+    ) -> Result<Response<v1::ListRevocationsResponse>, Status> {
+        self.answer(request, |received| self.revocations(received)).await
+    }
+
+    async fn lift_revocation(
+        &self,
+        request: Request<v1::LiftRevocationRequest>,
+    ) -> Result<Response<v1::Revocation>, Status> {
+        let command = |v1::LiftRevocationRequest { subject, .. }| {
+            check_subject(&subject)?;
+            Ok(LiftRevocation { subject }.into())
+        };
+        self.core.mutate(request, command).await
+    }
 }
 
 impl Api {
@@ -147,6 +175,8 @@ impl Api {
             expires_ms,
         };
         let revision = self.session_revision(&received, begin.into(), "", "").await?;
+        // A revocation that committed just before the session could not end it.
+        self.core.check_not_revoked(principal)?;
         let mut answer = private(self.at(revision, shown(principal, &secret, expires_ms)));
         set_cookie(
             &mut answer,

@@ -1,6 +1,6 @@
 //! `BackupService`: the whole mesh as a stream.
 
-use std::{pin::Pin, time::Duration};
+use std::{pin::Pin, sync::Arc, time::Duration};
 
 use futures::Stream;
 use proto::{
@@ -14,11 +14,7 @@ use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use super::{Api, ServiceRequest};
-use crate::{
-    Error,
-    telemetry::metrics::{BackupLabels, Metrics},
-    wire::headers,
-};
+use crate::{Error, call::Call, core::Core, telemetry::metrics::BackupLabels, wire::headers};
 
 /// How long the audit trail is tried to be told of a backup that is taken without a quorum if need be.
 const NOTE_WITHIN: Duration = Duration::from_secs(3);
@@ -40,9 +36,8 @@ impl BackupService for Api {
 /// A backup on its way to a caller.
 struct BackupTransfer {
     backup: raft::Backup,
-    request_id: String,
-    actor: String,
-    metrics: Metrics,
+    call: Arc<Call>,
+    core: Arc<Core>,
     bytes: u64,
     /// How it ended; by the caller's leaving until it is known better.
     end: &'static str,
@@ -69,9 +64,8 @@ impl Api {
         let revision = backup.header().position.revision;
         let sending = BackupTransfer {
             backup,
-            request_id: call.request_id.clone(),
-            actor: call.principal.subject.clone(),
-            metrics: self.core.metrics.clone(),
+            call: Arc::clone(call),
+            core: Arc::clone(&self.core),
             bytes: 0,
             end: "left",
             _permit: permit,
@@ -81,7 +75,7 @@ impl Api {
             match sending.next().await {
                 Ok(Some(data)) => Some((Ok(v1::BackupChunk { data }), Some(sending))),
                 Ok(None) => None,
-                Err(error) => Some((Err(error.into_status(&sending.request_id)), None)),
+                Err(error) => Some((Err(error.into_status(&sending.call.request_id)), None)),
             }
         }));
         Ok(self.at(revision, chunks))
@@ -130,10 +124,11 @@ impl BackupTransfer {
         let piece = piece
             .map_err(|_| Error::new(Code::Unavailable, "this node's disk does not answer").hint("ask another node"))
             .and_then(|piece| Ok(piece?));
+        let piece = self.core.check_not_revoked(&self.call.principal).and(piece);
         match &piece {
             Ok(Some(data)) => {
                 self.bytes += data.len() as u64;
-                self.metrics.backup_bytes.inc_by(data.len() as u64);
+                self.core.metrics.backup_bytes.inc_by(data.len() as u64);
             }
             Ok(None) => self.end = "whole",
             Err(_) => self.end = "failed",
@@ -144,14 +139,15 @@ impl BackupTransfer {
 
 impl Drop for BackupTransfer {
     fn drop(&mut self) {
-        self.metrics
+        self.core
+            .metrics
             .backups
             .get_or_create(&BackupLabels { end: self.end })
             .inc();
         let revision = self.backup.header().position.revision;
         tracing::info!(
-            request_id = %self.request_id, actor = %self.actor, %revision, bytes = self.bytes, end = self.end,
-            "a backup has ended"
+            request_id = %self.call.request_id, actor = %self.call.principal.subject, %revision, bytes = self.bytes,
+            end = self.end, "a backup has ended"
         );
     }
 }

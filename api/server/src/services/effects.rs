@@ -57,7 +57,7 @@ fn of(mesh: &MeshState, approval: &Approval, effects: &Effects) -> Vec<v1::appro
         .filter(|put| put.kind() != Kind::Topology)
         .map(|put| (put.kind(), put.id(), Some(put)));
     let deletes = effects.deletes.iter();
-    let deletes = deletes.filter(|(kind, _)| matches!(kind, Kind::Peer | Kind::Cluster));
+    let deletes = deletes.filter(|(kind, _)| matches!(kind, Kind::Peer | Kind::Cluster | Kind::Revocation));
     let deletes = deletes.map(|(kind, id)| (*kind, id.clone(), None));
     let outside = match &approval.command {
         Command::ChangeNodes(change) => Some(outside(change)),
@@ -121,6 +121,7 @@ fn fields(record: &Record) -> BTreeMap<String, String> {
         Record::Config(config) => Ok(settings(config)),
         Record::Namespace(namespace) => json::to_value(&convert::namespace(namespace)),
         Record::Shard(shard) => json::to_value(&convert::shard(shard)),
+        Record::Revocation(revocation) => json::to_value(&api_records::revocation(revocation)),
         Record::Mesh(mesh) => Ok(serde_json::json!({
             "featureLevel": mesh.feature_level, "oldestRevision": mesh.floor.0,
         })),

@@ -24,6 +24,7 @@ mod peers;
 mod presence;
 pub(crate) mod rebalance;
 mod replication;
+mod revocations;
 mod settings;
 mod shards;
 mod take_over;

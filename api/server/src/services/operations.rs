@@ -60,7 +60,7 @@ impl Api {
             return self.operation(&self.view(&received).await?, &id);
         };
         let until = self.poll_until(&received)?;
-        let permit = self.core.permits.long_poll(&received.call.principal.subject)?;
+        let permit = self.core.permits.long_poll(received.call.principal.as_ref().into())?;
         let waiter = self.core.operations.wait(&id);
         let mut view = self.view(&received).await?;
         loop {
@@ -87,6 +87,7 @@ impl Api {
                 () = self.core.stop.cancelled() => {}
             }
             view = self.core.handle.view();
+            self.core.check_not_revoked(&received.call.principal)?;
         }
     }
 

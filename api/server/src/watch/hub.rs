@@ -12,7 +12,7 @@ use std::{
 use parking_lot::Mutex;
 use prometheus_client::metrics::{counter::Counter, gauge::Gauge};
 use raft::View;
-use statemachine::{Hash, MeshId, Position, Recorded, Revision};
+use statemachine::{Hash, MeshId, Position, Record, Recorded, Revision};
 use tokio::{
     sync::{
         Notify,
@@ -250,6 +250,11 @@ impl Hub {
         let view = core.handle.view();
         for feed in feeds {
             feed.push(&recorded, previous, &view.state().mesh);
+        }
+        let mut changes = recorded.unit.changes().iter();
+        if changes.any(|change| matches!(change.after, Some(Record::Revocation(_)))) {
+            // Idle watches check their credentials when they are woken.
+            self.tick(true);
         }
         true
     }

@@ -54,7 +54,13 @@ impl SnapshotCursor {
             Some(Kind::Plan) => Self::Plans(None),
             Some(Kind::Rebalancer) => Self::Rebalancer,
             Some(
-                Kind::Mesh | Kind::Topology | Kind::PlanBody | Kind::Checkpoint | Kind::Certificate | Kind::Session,
+                Kind::Mesh
+                | Kind::Topology
+                | Kind::PlanBody
+                | Kind::Checkpoint
+                | Kind::Certificate
+                | Kind::Session
+                | Kind::Revocation,
             )
             | None => Self::End,
         }

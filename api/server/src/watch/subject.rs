@@ -51,6 +51,7 @@ pub(crate) struct Subject {
     /// What its tokens are good for.
     pub(crate) filter: Filter,
     selects: Selection,
+    shows_audit_fields: bool,
 }
 
 #[derive(Debug)]
@@ -79,7 +80,10 @@ pub(super) struct Filters {
 }
 
 /// What a request asks to be selected of records of some kinds.
-pub(super) fn records(kinds: &[Kind], filters: Filters) -> Selection {
+pub(super) fn records(kinds: &[Kind], mut filters: Filters) -> Selection {
+    // The ids of all watched kinds are lower case.
+    filters.id = filters.id.trim().to_ascii_lowercase();
+    filters.cluster = filters.cluster.trim().to_ascii_lowercase();
     Selection::Records {
         kinds: kinds.to_vec(),
         filters: filters.into(),
@@ -124,8 +128,17 @@ impl Subject {
             key: std::iter::once(method.name.clone()).chain(key).collect(),
             filter,
             selects,
+            shows_audit_fields: true,
         };
         Ok((subject, asked))
+    }
+
+    /// Leaves the actor, target, reason, ticket and request id out of units. Resume tokens stay valid.
+    pub(super) fn without_audit_fields(mut self) -> Self {
+        self.shows_audit_fields = false;
+        // Watches with equal keys share their encoded messages.
+        self.key.push("without audit fields".to_owned());
+        self
     }
 
     /// The token that says that everything up to a position was sent.
@@ -189,6 +202,7 @@ impl Subject {
             | Record::Topology(_)
             | Record::Checkpoint(_)
             | Record::Certificate(_)
+            | Record::Revocation(_)
             | Record::Session(_) => true,
         }
     }
@@ -224,7 +238,8 @@ impl Subject {
                 if changes.is_empty() && notices.is_empty() {
                     return None;
                 }
-                let message = v1::watch_message::Message::Unit(unit(recorded, changes, notices));
+                let message =
+                    v1::watch_message::Message::Unit(unit(recorded, changes, notices, self.shows_audit_fields));
                 frames::grpc(&v1::WatchMessage {
                     message: Some(message),
                     token: self.token(mesh, position),
@@ -320,17 +335,25 @@ fn unit(
     recorded: &Recorded,
     changes: Vec<v1::watch_message::Change>,
     endpoint_changes: Vec<v1::watch_message::EndpointChange>,
+    shows_audit_fields: bool,
 ) -> v1::watch_message::Unit {
     let unit = &recorded.unit;
     let origin = &unit.origin;
+    let audit_field = |text: &str| {
+        if shows_audit_fields {
+            text.to_owned()
+        } else {
+            String::new()
+        }
+    };
     v1::watch_message::Unit {
         timeline: unit.position.timeline.to_string(),
         action: unit.action.clone(),
-        target: unit.target.clone(),
-        actor: origin.actor.clone(),
-        reason: origin.reason.clone(),
-        ticket: origin.ticket.clone(),
-        request_id: origin.request_id.clone(),
+        target: audit_field(&unit.target),
+        actor: audit_field(&origin.actor),
+        reason: audit_field(&origin.reason),
+        ticket: audit_field(&origin.ticket),
+        request_id: audit_field(&origin.request_id),
         proposed_at: Some(convert::time(unit.stamp.wall_ms)),
         mesh_time_ms: unit.stamp.mesh_time_ms,
         changes,

@@ -148,12 +148,7 @@ impl Watcher {
         if self.whole {
             self.hub.contact.verdict(self.began)?;
         }
-        if !self.core.session_stands(&self.caller.call.principal) {
-            return Err(
-                Error::new(Code::CredentialExpired, "the session of this watch was ended")
-                    .hint("sign in again, and go on with the token"),
-            );
-        }
+        self.core.check_not_revoked(&self.caller.call.principal)?;
         if self.caller.call.standing.as_ref().is_some_and(Standing::is_withdrawn) {
             return Err(self.disowned());
         }

@@ -14,6 +14,7 @@ use serde_json::json;
 use statemachine::backup::{Check, Contents, Decoder};
 use tokio::time::Instant;
 
+use crate::revocations::revoke_alice;
 use crate::world::{ADMIN, OBSERVE, OPERATE, World};
 
 const PATH: &str = "/meshkit/backup";
@@ -225,4 +226,13 @@ async fn without_a_quorum_a_node_gives_what_it_has_to_who_asks_for_that() {
         ["unavailable", "deadline_exceeded", "not_leader"].contains(&code),
         "{refused}"
     );
+}
+
+#[tokio::test]
+async fn revocation_aborts_a_running_download() {
+    let world = World::one().await;
+    large(&world).await;
+    let (response, _connection) = unread(&world, &[]).await;
+    revoke_alice(&world).await;
+    assert!(response.into_body().collect().await.is_err());
 }

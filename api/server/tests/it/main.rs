@@ -6,10 +6,13 @@
     reason = "a test says what it expects by failing"
 )]
 
+mod access;
 mod approvals;
 mod backup;
+mod etag_lists;
 mod golden;
 mod grpc;
+mod health;
 mod hostile;
 mod leader;
 mod limits;
@@ -23,9 +26,12 @@ mod rebalance;
 mod regions;
 mod replicator;
 mod rest;
+mod revocations;
 mod sessions;
 mod shards;
+mod spellings;
 mod standing;
 mod trail;
+mod watch_refusals;
 mod watches;
 mod world;

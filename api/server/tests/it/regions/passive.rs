@@ -10,6 +10,7 @@ use statemachine::{ChangeVoters, SettleVoters};
 use super::{DRY_RUN, FORWARD, LOCAL, commit, get, introduce, pair, peer, post, post_as, replicate, routing_of, set};
 use crate::{
     presence::beat,
+    revocations::{assert_revoked, revoke_alice},
     sessions::Browser,
     watches::Events,
     world::{ADMIN, World},
@@ -311,4 +312,20 @@ async fn witness_is_set_and_removed_like_other_settings() {
         let history = get(&a, "/meshkit/config/history", &[]).await.expect(200);
         assert_eq!(history["items"][0]["changes"][0]["afterText"], shown);
     }
+}
+
+#[tokio::test]
+async fn active_refuses_a_forwarded_revoked_token_and_passive_enforces_it_once_replicated() {
+    let (a, b) = pair(1, 1).await;
+    let request = b.request(ADMIN, "GET", "/meshkit/peers:watch", None, &[LOCAL]);
+    let mut events = Events::open(&b, 1, false, request).await;
+    assert_eq!(events.next().await.unwrap().name, "begun");
+    revoke_alice(&a).await;
+    let forwarded = post(&b, "/meshkit/peers", &peer("p1"), &[FORWARD]).await;
+    forwarded.refused(401, "credential_expired");
+    replicate(&a, &b).await;
+    get(&b, "/meshkit/peers", &[LOCAL])
+        .await
+        .refused(401, "credential_expired");
+    assert_revoked(&mut events).await;
 }

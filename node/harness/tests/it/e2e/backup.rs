@@ -436,6 +436,7 @@ fn a_whole_cluster_is_restored_and_equals_its_source() {
     let keyed = registration("keyed");
     let admin = caller(&mesh, leader(&mesh), Wire::H2, "admin").with("idempotency-key", "one-request");
     admin.send("POST", "/meshkit/peers", &keyed).ok();
+    let session = caller(&mesh, 1, Wire::H2, "read").call("BeginSession", json!({})).ok();
     let source = take(&mesh);
     // What comes later is not in it.
     for _ in 0..3 {
@@ -456,7 +457,8 @@ fn a_whole_cluster_is_restored_and_equals_its_source() {
         typed(&mesh, command, &variables).ok().unwrap();
     }
     unfit(&mesh, &restored);
-    typed(&mesh, restore, &variables).ok().unwrap();
+    let done = typed(&mesh, restore, &variables).ok().unwrap();
+    assert!(done.stdout.contains("mesh auth revocations"), "{done:?}");
     let again = typed(&mesh, restore, &variables).expect_code(3).unwrap();
     assert!(
         again.stderr.contains("holds the data of node 1 of cluster restored"),
@@ -469,6 +471,10 @@ fn a_whole_cluster_is_restored_and_equals_its_source() {
     restored.wait_ready(&mesh);
     let context = restored.context(&mesh);
     equals(&mesh, &restored, &source);
+    let cookie = session.header("set-cookie").split(';').next().unwrap();
+    let anonymous = restored.caller(&mesh, 2).without("authorization");
+    let browser = anonymous.with("cookie", cookie);
+    browser.get("/meshkit/session").refused("unauthenticated");
     play(
         &mesh,
         RUNBOOK,
@@ -580,6 +586,8 @@ fn unfit(mesh: &Mesh, restored: &Restored) {
     assert!(full.stderr.contains("thesis is in it"), "{full:?}");
     assert_eq!(fs::read(first.join("data/thesis")).unwrap(), b"mine");
     fs::remove_dir_all(first.join("data")).unwrap();
+    // The restore that follows goes onto a freshly formatted volume.
+    fs::create_dir_all(first.join("data/lost+found")).unwrap();
 }
 
 /// The same records, the same history, and the restore after it.

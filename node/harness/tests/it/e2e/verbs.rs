@@ -397,6 +397,7 @@ fn request_for(rpc: &str, peer: &str) -> Value {
         "CanI" => json!({ "what": "peers.drain" }),
         "RemoveMember" | "PromoteMember" => json!({ "id": 77 }),
         "InviteMember" => json!({}),
+        "RevokeCredentials" | "LiftRevocation" => json!({ "subject": peer }),
         "AddMember" => json!({ "id": 77, "api": "127.0.0.1:1", "raft": "127.0.0.1:2" }),
         "DisarmAlarm" => json!({ "node": 1, "name": "NOSPACE" }),
         "CompactHistory" => json!({ "revision": 1 }),
@@ -852,7 +853,7 @@ fn health_metrics_and_contract_are_served(mesh: &Mesh) {
     let put = admin(mesh)
         .send("PUT", &peers, &json!({}))
         .refused("method_not_allowed");
-    assert_eq!(put.header("allow"), "GET, POST");
+    assert_eq!(put.header("allow"), "GET, HEAD, POST");
 }
 
 /// M6: a record says why, and what was before and after.

@@ -142,6 +142,7 @@ pub fn all() -> Vec<Row> {
         settings(),
         members(),
         sessions(),
+        revocations(),
     ]
     .into_iter()
     .flatten()
@@ -623,5 +624,26 @@ fn sessions() -> Vec<Row> {
             },
             SESSION,
         ),
+    ]
+}
+
+/// Revokes a new subject, and returns a request that names it. Past times spare the wait for the next second.
+fn revoked(world: &World<'_>) -> Ask {
+    let subject = unique("revoked");
+    let request = json!({ "subject": subject, "notBefore": "2001-01-01T00:00:00Z" });
+    world.make("admin", "RevokeCredentials", request).ok();
+    Ask::new(json!({ "subject": subject }), format!("revocation/{subject}"))
+}
+
+fn revocations() -> Vec<Row> {
+    let rule = Rule::By(|world| outdated(revoked(world)), "revision_mismatch", OUTDATED);
+    vec![
+        command(
+            "RevokeCredentials",
+            |world| revoked(world).and(json!({ "notBefore": "2002-01-01T00:00:00Z" })),
+            rule,
+        ),
+        read("ListRevocations", nothing),
+        command("LiftRevocation", revoked, rule),
     ]
 }

@@ -1,0 +1,45 @@
+//! Checks an authenticated caller against the replicated revocations (ADR 0020).
+
+use api_input::validity::date;
+use proto::codes::Code;
+use statemachine::{Hash, MeshState};
+
+use super::{Principal, Proof};
+use crate::Error;
+
+/// Refuses a revoked credential or an ended session with `credential_expired`. It costs one lookup in memory.
+pub(crate) fn check(mesh: &MeshState, principal: &Principal) -> Result<(), Error> {
+    let (credential, cure) = match principal.proof {
+        Proof::Jwt => ("token", "get a new token whose `iat` is that time or later"),
+        Proof::Certificate => (
+            "client certificate",
+            "get a new certificate with a new key (`meshkit-node certs client`) and connect again",
+        ),
+        // A revocation deletes the subject's sessions.
+        Proof::Session => return check_session(mesh, principal),
+        Proof::Loopback => return Ok(()),
+    };
+    let revocation = mesh.revocation(&principal.subject);
+    let Some(revocation) = revocation.filter(|revocation| revocation.covers(principal.issued_s)) else {
+        return Ok(());
+    };
+    let issued = match principal.issued_s {
+        Some(issued_s) => format!("was issued on {}", date(issued_s)),
+        None => "has no usable issue time".to_owned(),
+    };
+    let detail = format!(
+        "cannot accept the {credential}: it {issued}, and credentials of `{}` issued before {} are revoked",
+        principal.subject,
+        date(revocation.not_before_s)
+    );
+    Err(Error::new(Code::CredentialExpired, detail).hint(cure))
+}
+
+fn check_session(mesh: &MeshState, principal: &Principal) -> Result<(), Error> {
+    let id = principal.session.as_deref().and_then(Hash::parse);
+    match id.and_then(|id| mesh.accepted_session(id)) {
+        Some(_) => Ok(()),
+        None => Err(Error::new(Code::CredentialExpired, "the session was ended")
+            .hint("sign in again: `POST /meshkit/session` with a token")),
+    }
+}
