@@ -4,7 +4,9 @@
 //! Input that can be understood is accepted; the rest is an error that names the line and the cause. Nothing is skipped
 //! silently. Must not contain anything that knows a mesh.
 
+pub mod address;
 pub mod duration;
+pub mod milliseconds;
 pub mod path;
 pub mod pem;
 pub mod secret;

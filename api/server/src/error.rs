@@ -255,7 +255,8 @@ pub fn endpoint(address: &str) -> String {
 impl From<Rejection> for Error {
     fn from(rejection: Rejection) -> Self {
         let name = rejection.code();
-        let mut error = Self::named(Code::of(name), name, rejection.detail());
+        let detail = api_input::milliseconds::respell(&rejection.detail());
+        let mut error = Self::named(Code::of(name), name, detail);
         let problem = &mut error.problem;
         problem.hint = rejection.hint();
         problem.retryable = rejection.is_retryable();

@@ -262,12 +262,14 @@ fn each_line<R: BufRead>(open: impl Fn() -> io::Result<R>, mut take: impl FnMut(
         if read == 0 {
             return Ok(());
         }
-        let Some(whole) = text.strip_suffix('\n') else {
+        // Editors add a byte order mark, carriage returns, trailing blanks and empty lines.
+        let whole = text.strip_prefix('\u{feff}').unwrap_or(&text).trim_ascii_end();
+        if whole.is_empty() {
+            continue;
+        }
+        if !text.ends_with('\n') {
             return Err(broken(0, "the file ends in the middle of a line: it was cut off"));
-        };
-        // As editors and shells of Windows save it.
-        let whole = whole.strip_suffix('\r').unwrap_or(whole);
-        let whole = whole.strip_prefix('\u{feff}').unwrap_or(whole);
+        }
         let inside = |head: &str| whole.strip_prefix(head)?.strip_suffix('}');
         take(match (inside(RECORD), inside(CHECKPOINT)) {
             (Some(record), _) => Line::Record(record),

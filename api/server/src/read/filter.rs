@@ -30,7 +30,7 @@ impl Peers {
             v1::peer::Status::try_from(status).map_err(|_| Error::invalid("status", "there is no such status"))?;
         Ok(Self {
             status: convert::peer_status(status),
-            cluster: cluster.to_owned(),
+            cluster: cluster.trim().to_ascii_lowercase(),
             selector: Selector::parse(selector, level)?,
         })
     }
@@ -62,7 +62,7 @@ impl Operations {
 
     pub(crate) fn selects(&self, operation: &Operation) -> bool {
         convert::is_in_state(operation, self.state)
-            && (self.target.is_empty() || operation.kind.target() == self.target)
+            && (self.target.is_empty() || matches_target(&self.target, &operation.kind.target()))
     }
 }
 
@@ -161,8 +161,8 @@ impl Shards {
             return Err(Error::invalid("shard", "a number needs its namespace"));
         }
         Ok(Self {
-            namespace: namespace.to_owned(),
-            owner: owner.to_owned(),
+            namespace: namespace.trim().to_ascii_lowercase(),
+            owner: owner.trim().to_ascii_lowercase(),
             status: convert::shard_status(status),
             peer,
             index,
@@ -201,11 +201,10 @@ impl Approvals {
     }
 
     pub(crate) fn selects(&self, approval: &Approval) -> bool {
-        let is = |wanted: &str, found: &str| wanted.is_empty() || wanted == found;
         convert::has_status(approval, self.status)
-            && is(&self.target, &approval.target)
-            && is(&self.requester, approval.requester())
-            && is(&self.action, &approval.action)
+            && (self.target.is_empty() || matches_target(&self.target, &approval.target))
+            && (self.requester.is_empty() || self.requester == approval.requester())
+            && (self.action.is_empty() || matches_action(&self.action, &approval.action))
     }
 }
 
@@ -222,7 +221,6 @@ pub(crate) struct Trail {
 impl Trail {
     pub(crate) fn selects(&self, recorded: &Recorded) -> bool {
         let unit = &recorded.unit;
-        let is = |wanted: &str, found: &str| wanted.is_empty() || wanted == found;
         let outcome = match unit.outcome {
             Outcome::Applied { .. } => v1::audit_record::Outcome::Applied,
             Outcome::Rejected(_) => v1::audit_record::Outcome::Rejected,
@@ -231,23 +229,69 @@ impl Trail {
         };
         // What decides a request belongs to whoever asked and to what it is about, too.
         let asked = unit.approval();
-        let is = |wanted: &str, found: &str, of_request: fn(&Approval) -> &str| {
-            is(wanted, found) || asked.is_some_and(|approval| wanted == of_request(approval))
+        let is = |matches: fn(&str, &str) -> bool, wanted: &str, found: &str, of_request: fn(&Approval) -> &str| {
+            wanted.is_empty()
+                || matches(wanted, found)
+                || asked.is_some_and(|approval| matches(wanted, of_request(approval)))
         };
-        is(&self.actor, &unit.origin.actor, Approval::requester)
-            && (is(&self.target, &unit.target, |approval| &approval.target)
+        is(str::eq, &self.actor, &unit.origin.actor, Approval::requester)
+            && (is(matches_target, &self.target, &unit.target, |approval| &approval.target)
                 || creates_or_ends_plan(&unit.outcome, &self.target))
-            && is(&self.action, &unit.action, |approval| &approval.action)
-            && is(&self.ticket, &unit.origin.ticket, |approval| &approval.origin.ticket)
+            && is(matches_action, &self.action, &unit.action, |approval| &approval.action)
+            && is(
+                str::eq_ignore_ascii_case,
+                &self.ticket,
+                &unit.origin.ticket,
+                |approval| &approval.origin.ticket,
+            )
             && (self.outcome == v1::audit_record::Outcome::Unspecified || self.outcome == outcome)
     }
 }
 
 /// Returns true if a command created or ended the plan that `target` names. Such a command often has another target.
 fn creates_or_ends_plan(outcome: &Outcome, target: &str) -> bool {
-    let (Outcome::Applied { events, .. }, Some((kind, id))) = (outcome, target.split_once('/')) else {
+    let Outcome::Applied { events, .. } = outcome else {
         return false;
     };
-    let names_plan = |event: &Event| matches!(event, Event::PlanCreated(plan) | Event::PlanEnded { plan, .. } if plan.as_str() == id);
-    kind == Kind::Plan.word() && events.iter().any(names_plan)
+    events.iter().any(|event| {
+        matches!(event, Event::PlanCreated(plan) | Event::PlanEnded { plan, .. }
+            if matches_record(target, Kind::Plan.word(), plan.as_str()))
+    })
+}
+
+/// Returns true if `wanted` names the target, as `KIND/ID` or as the id alone.
+fn matches_target(wanted: &str, target: &str) -> bool {
+    wanted == target
+        || target
+            .split_once('/')
+            .is_some_and(|(kind, id)| matches_record(wanted, kind, id))
+}
+
+/// Ignores case if the id is always lower case. Other targets hold a subject or a selector, which are case-sensitive.
+fn matches_record(wanted: &str, kind: &str, id: &str) -> bool {
+    const LOWER_CASE: [Kind; 8] = [
+        Kind::Peer,
+        Kind::Operation,
+        Kind::Cluster,
+        Kind::Config,
+        Kind::Approval,
+        Kind::Namespace,
+        Kind::Shard,
+        Kind::Plan,
+    ];
+    let has_lower_case_ids = |kind: &str| LOWER_CASE.iter().any(|known| known.word().eq_ignore_ascii_case(kind));
+    let is_id = |wanted: &str| wanted == id || (wanted.eq_ignore_ascii_case(id) && has_lower_case_ids(kind));
+    let wanted = wanted.trim();
+    match wanted.split_once('/') {
+        Some((prefix, rest)) if prefix.eq_ignore_ascii_case(kind) => is_id(rest),
+        // `peer/1` names a peer, even if a namespace is called `peer`.
+        Some((prefix, _)) => is_id(wanted) && !has_lower_case_ids(prefix),
+        None => is_id(wanted),
+    }
+}
+
+/// Compares actions in any case. A hyphen, as in the verbs of `mesh`, counts as an underscore.
+fn matches_action(wanted: &str, action: &str) -> bool {
+    let fold = |byte: u8| if byte == b'-' { b'_' } else { byte.to_ascii_lowercase() };
+    wanted.trim().bytes().map(fold).eq(action.bytes().map(fold))
 }

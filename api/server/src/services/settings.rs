@@ -13,7 +13,11 @@ pub(super) fn address(value: prost_types::Value) -> Result<Option<String>, Error
     use prost_types::value::Kind as Value;
     match value.kind {
         Some(Value::NullValue(_)) => Ok(None),
-        Some(Value::StringValue(text)) => Ok(Some(text).filter(|text| !text.is_empty() && text != NO_ADDRESS)),
+        Some(Value::StringValue(text)) => {
+            let text = api_input::address::bracket(&text)
+                .map_err(|why| Error::invalid("settings", format!("`{}`: {why}", Config::WITNESS)))?;
+            Ok(Some(text).filter(|text| !text.is_empty() && !text.eq_ignore_ascii_case(NO_ADDRESS)))
+        }
         _ => Err(Error::invalid(
             "settings",
             format!("`{}`: write host:port", Config::WITNESS),
