@@ -9,11 +9,12 @@ use api_client::{
     Client, Context,
     context::{Environment, Flags, Sourced},
 };
+use tokio::sync::Notify;
 
 use crate::{
     failure::{Detach, DetachNote, Failure},
     output::{Format, Look, clean, replication::seconds, shell_word},
-    streams::Streams,
+    streams::{Streams, stdout_closed},
     values::Freshness,
 };
 
@@ -25,6 +26,8 @@ pub struct App<'a> {
     flags: Flags,
     environment: Environment,
     detach: DetachNote,
+    /// Notified by [`Self::end_with_reader`].
+    watch_began: Arc<Notify>,
     /// Made when it is first needed.
     client: Mutex<Option<Client>>,
     /// What was said of the way to the mesh last.
@@ -45,6 +48,7 @@ impl<'a> App<'a> {
             flags,
             environment,
             detach: Arc::new(Mutex::new(None)),
+            watch_began: Arc::default(),
             client: Mutex::new(None),
             told: String::new(),
             traceparent: None,
@@ -74,6 +78,7 @@ impl<'a> App<'a> {
             wide: self.format() == Format::Wide,
             colour: self.streams.colour,
             now: self.streams.now,
+            width: self.streams.terminal_width.filter(|_| self.format() != Format::Wide),
         }
     }
 
@@ -103,6 +108,12 @@ impl<'a> App<'a> {
             None => builder.build()?,
         };
         Ok(made.insert(client).clone())
+    }
+
+    /// Returns the client's warnings about the files of its context, if the command made a client.
+    pub fn warnings(&mut self) -> Vec<String> {
+        let client = self.client.get_mut().unwrap_or_else(PoisonError::into_inner);
+        client.iter().flat_map(Client::warnings).cloned().collect()
     }
 
     /// Returns a note on the age of the data, if a local read was served by a cluster that is not active.
@@ -179,6 +190,31 @@ impl<'a> App<'a> {
     /// From now on an interrupt says what was `left`, and how to `resume`.
     pub fn on_interrupt(&self, left: &'static str, resume: String) {
         *self.detach.lock().unwrap_or_else(PoisonError::into_inner) = Some(Detach { left, resume });
+    }
+
+    /// Ends the command as soon as the reader of its output is gone. Only for watches: a mutation must report its result.
+    pub fn end_with_reader(&self) {
+        if self.streams.out_is_process {
+            self.watch_began.notify_one();
+        }
+    }
+
+    /// Returns a future that completes once [`Self::end_with_reader`] was called and standard output is closed.
+    pub fn reader_gone(&self) -> impl Future<Output = ()> + use<> {
+        let watch_began = Arc::clone(&self.watch_began);
+        async move {
+            watch_began.notified().await;
+            if stdout_closed().await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+
+    /// Writes a note to standard error in every format, after the output so far.
+    pub fn note(&mut self, text: &str) -> io::Result<()> {
+        self.streams.flush()?;
+        self.streams.note(&format!("note: {}", clean(text)));
+        Ok(())
     }
 
     /// Writes one line of the answer.

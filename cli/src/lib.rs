@@ -14,7 +14,9 @@ mod bundle;
 mod change;
 mod commands;
 mod destination;
+mod document;
 mod failure;
+mod filters;
 mod history_loss;
 mod labels;
 mod listing;
@@ -122,11 +124,13 @@ async fn answer(cli: Cli, environment: Environment, streams: &mut Streams, trace
     app.consistency = consistency;
     app.in_cluster = cli.global.in_cluster;
     let detach = app.detach_note();
+    let reader_gone = app.reader_gone();
     let result = tokio::select! {
         // First, so that Ctrl-C is heard before the command asks or sends anything: unheard it just kills.
         biased;
         _ = tokio::signal::ctrl_c() => Err(Failure::interrupted(&detach)),
         result = commands::run(&mut app, cli.command) => result,
+        () = reader_gone => Err(Failure::Output(std::io::ErrorKind::BrokenPipe.into())),
     };
     let result = match result {
         Err(Failure::Problem(error)) if error.approval().is_some() => staged::show(&mut app, &error),
@@ -137,8 +141,11 @@ async fn answer(cli: Cli, environment: Environment, streams: &mut Streams, trace
         Err(Failure::Problem(error)) => preview::refused(&mut app, &error).and(Err(Failure::Problem(error))),
         other => other,
     };
-    let (note, staleness) = (app.downgrades(), app.staleness());
+    let (note, staleness, warnings) = (app.downgrades(), app.staleness(), app.warnings());
     let result = result.and_then(|()| Ok(streams.flush()?));
+    for warning in warnings.iter().filter(|_| !json) {
+        streams.note(&format!("warning: {}", output::clean(warning)));
+    }
     if let Some(staleness) = staleness.filter(|_| !json) {
         streams.note(&output::clean(&staleness));
     }

@@ -17,7 +17,7 @@ use crate::{
     app::App,
     failure::Failure,
     output::{
-        Format, Look, Show, clean, json,
+        Format, Look, Show, clean, count, json,
         table::{self, Text},
     },
 };
@@ -135,19 +135,46 @@ where
     L: Listing,
     F: Future<Output = api_client::Result<Answer<L>>>,
 {
-    list_with(app, page, &[], fetch).await
+    list_with(app, page, &[], fetch).await.map(drop)
+}
+
+/// The part of a list that was shown.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Coverage {
+    /// Nothing matched.
+    Empty,
+    /// The list was shown to its end.
+    Complete,
+    /// A limit ended the output, and a note said so.
+    Truncated,
+}
+
+/// Notes that a list was cut, if it has a next page.
+fn conclude(app: &mut App<'_>, shown: usize, next_cursor: &str) -> Result<Coverage, Failure> {
+    if next_cursor.is_empty() {
+        return Ok(if shown == 0 {
+            Coverage::Empty
+        } else {
+            Coverage::Complete
+        });
+    }
+    let shown = count(shown as u64, "item");
+    app.note(&format!(
+        "{shown} shown, there are more: continue with --cursor {next_cursor}"
+    ))?;
+    Ok(Coverage::Truncated)
 }
 
 /// A table column that is not part of the listed record: its name, and a function that returns its cells.
 pub type ExtraColumn<'a, T> = (&'static str, &'a dyn Fn(&T) -> Text);
 
-/// Lists as [`list`] does, with `extra` columns at the end of the table.
+/// Lists as [`list`] does, with `extra` columns at the end of the table. Returns the part that was shown.
 pub async fn list_with<L, F>(
     app: &mut App<'_>,
     page: &Page,
     extra: &[ExtraColumn<'_, L::Item>],
     fetch: impl Fn(u32, String) -> F,
-) -> Result<(), Failure>
+) -> Result<Coverage, Failure>
 where
     L: Listing,
     F: Future<Output = api_client::Result<Answer<L>>>,
@@ -163,15 +190,9 @@ where
             json::yaml(&response)?
         };
         app.text(&text)?;
-        if page.limit.is_none() && !response.next_cursor().is_empty() {
-            let shown = response.items().len();
-            app.streams.note(&format!(
-                "note: {shown} items shown, there are more: continue with --cursor {}",
-                clean(response.next_cursor())
-            ));
-        }
-        return Ok(());
+        return conclude(app, response.items().len(), response.next_cursor());
     }
+    let mut shown = 0;
     let mut left = page.limit.unwrap_or(u32::MAX);
     let mut cursor = page.cursor.clone();
     let mut columns = Columns::default();
@@ -184,13 +205,10 @@ where
             write_page(app, items, extra, &mut columns)?;
         }
         left = left.saturating_sub(u32::try_from(items.len()).unwrap_or(u32::MAX));
-        let Some(next) = followed.next(&response)? else {
-            return Ok(());
-        };
-        cursor = next;
-        if left == 0 {
-            app.tell(&format!("there are more: continue with --cursor {cursor}"));
-            return Ok(());
+        shown += items.len();
+        cursor = followed.next(&response)?.unwrap_or_default();
+        if cursor.is_empty() || left == 0 {
+            return conclude(app, shown, &cursor);
         }
         // What is there already can be read meanwhile, and a closed pipe ends the listing.
         app.streams.flush()?;
@@ -200,8 +218,7 @@ where
 /// What was written of a table so far.
 #[derive(Debug, Default)]
 struct Columns {
-    /// How wide each is; empty before the first page.
-    widths: Vec<usize>,
+    pages: table::Pages,
     begun: bool,
 }
 
@@ -244,13 +261,7 @@ fn write_page<T: Show>(
                 row.extend(extra.iter().map(|(_, cell)| cell(item)));
                 row
             });
-            let text = table::page(&header, rows, &mut columns.widths, look.colour);
-            let text = if first {
-                text.as_str()
-            } else {
-                text.split_once('\n').map_or("", |(_, rows)| rows)
-            };
-            app.text(text)?;
+            app.text(&columns.pages.next(&header, rows, look))?;
         }
     }
     Ok(())

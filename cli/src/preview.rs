@@ -1,6 +1,7 @@
 //! What a dry run shows beside the record: every check, and what it takes to commit.
 
 use api_client::{Error, Meta};
+use api_input::milliseconds::respell;
 use prost::{Message, Name};
 use proto::{
     json::{Json, dynamic},
@@ -29,7 +30,11 @@ pub fn document<M: Message + Name>(app: &mut App<'_>, message: &M, meta: &Meta) 
         return Ok(false);
     };
     let message = dynamic(message).map_err(unshowable)?;
-    write(app, Some(Json(&message)), preview)
+    let is_written = write(app, Some(Json(&message)), preview)?;
+    if is_written && preview.truncated {
+        app.note("the preview's changes are cut; the same dry run over REST returns all of them")?;
+    }
+    Ok(is_written)
 }
 
 fn write(app: &mut App<'_>, record: Option<Json<'_>>, preview: &Preview) -> Result<bool, Failure> {
@@ -90,7 +95,7 @@ fn table(preview: &Preview, colour: bool) -> String {
         let values = match (check.measured.as_str(), check.limit.as_str(), check.detail.as_str()) {
             ("", "", "") => String::new(),
             ("", "", why) => format!(": {}", clean(why)),
-            (measured, limit, _) => format!(": {}, limit {}", clean(measured), clean(limit)),
+            (measured, limit, _) => respell(&format!(": {}, limit {}", clean(measured), clean(limit))),
         };
         text.push_str(&format!("  {word} {}{values}\n", clean(&check.rule)));
     }

@@ -1,8 +1,12 @@
 //! Where output goes, and what is known of the terminal behind it.
 
-use std::io::{self, IsTerminal as _, Write};
+use std::{
+    io::{self, IsTerminal as _, Write},
+    os::fd::AsFd as _,
+};
 
 use jiff::Timestamp;
+use tokio::{io::Interest, net::unix::pipe};
 
 /// Standard output and error, and what is known of them. Taken as a value, so that tests can look.
 pub struct Streams {
@@ -14,6 +18,10 @@ pub struct Streams {
     pub can_ask: bool,
     /// True if standard output is a terminal.
     pub out_is_terminal: bool,
+    /// True if `out` is the process's standard output.
+    pub out_is_process: bool,
+    /// Width of the terminal behind standard output, if there is one.
+    pub terminal_width: Option<usize>,
     /// True once standard output takes a file's content: all else goes to standard error.
     pub out_is_data: bool,
     /// True where standard error is a terminal, so that progress may be shown.
@@ -24,6 +32,29 @@ pub struct Streams {
     pub err_colour: bool,
     /// What "now" is in relative times.
     pub now: Timestamp,
+}
+
+fn terminal_width() -> Option<usize> {
+    let size = rustix::termios::tcgetwinsize(io::stdout()).ok()?;
+    match size.ws_col {
+        // A serial console reports no size.
+        0 => std::env::var("COLUMNS").ok()?.parse().ok().filter(|width| *width > 0),
+        width => Some(width.into()),
+    }
+}
+
+/// Waits until the reader of standard output has closed its end, without writing to it.
+///
+/// # Errors
+/// Standard output cannot be polled, for example because it is a file.
+pub async fn stdout_closed() -> io::Result<()> {
+    // The unchecked constructor leaves the descriptor in blocking mode, and also accepts a socket.
+    let stdout = pipe::Sender::from_owned_fd_unchecked(io::stdout().as_fd().try_clone_to_owned()?)?;
+    while !stdout.ready(Interest::WRITABLE).await?.is_write_closed() {
+        // `WouldBlock` clears the readiness, so that the next wait lasts until the next event.
+        drop(stdout.try_io::<()>(|| Err(io::ErrorKind::WouldBlock.into())));
+    }
+    Ok(())
 }
 
 impl Streams {
@@ -41,6 +72,8 @@ impl Streams {
             err: Box::new(io::stderr()),
             can_ask: stdin && stderr,
             out_is_terminal: stdout,
+            out_is_process: true,
+            terminal_width: terminal_width(),
             out_is_data: false,
             err_is_terminal: stderr,
             colour: colour && stdout,
@@ -56,6 +89,8 @@ impl Streams {
             err,
             can_ask: false,
             out_is_terminal: false,
+            out_is_process: false,
+            terminal_width: None,
             out_is_data: false,
             err_is_terminal: false,
             colour: false,

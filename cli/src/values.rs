@@ -6,7 +6,12 @@ use clap::builder::{PathBufValueParser, TypedValueParser};
 
 /// An input file: `-` is standard input.
 pub fn input_file() -> impl TypedValueParser<Value = PathBuf> {
-    PathBufValueParser::new().try_map(api_input::standard::input)
+    path().try_map(api_input::standard::input)
+}
+
+/// A path, with the home directory for a leading `~`.
+pub fn path() -> impl TypedValueParser<Value = PathBuf> {
+    PathBufValueParser::new().map(api_input::path::expand)
 }
 
 /// Parses a duration such as `20s` or `1m30s`, above 0.

@@ -143,6 +143,7 @@ where
     }
     let mut watch: Watch<M> = app.client()?.watch(request);
     let until = args.limit.map(|limit| Instant::now() + limit);
+    app.end_with_reader();
     app.on_interrupt("no longer watching", String::new());
     loop {
         let event = match until {

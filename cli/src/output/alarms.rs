@@ -39,5 +39,5 @@ pub fn table(alarms: &[Alarm], look: Look) -> String {
             Text::new(&alarm.detail),
         ]
     });
-    table::rows(&["alarm", "node", "since", "detail"], rows, look.colour)
+    table::rows(&["alarm", "node", "since", "detail"], rows, look)
 }

@@ -1,5 +1,6 @@
 //! The audit trail.
 
+use api_input::milliseconds::respell;
 use proto::v1::{AuditCheckpoint, AuditRecord, audit_record};
 
 use super::{
@@ -64,7 +65,7 @@ impl Show for AuditRecord {
         if look.wide {
             row.extend([
                 Text::new(&self.code),
-                Text::new(&self.detail),
+                Text::new(&respell(&self.detail)),
                 Text::new(&self.approval),
                 Text::new(&self.request_id),
                 Text::new(&self.transport),

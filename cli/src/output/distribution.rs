@@ -269,7 +269,7 @@ fn table_of(rows: &[Row], scale: Scale, look: Look) -> String {
         cells.extend([scale.percent(row), scale.bar(row)]);
         cells
     });
-    table::rows(&header, cells, look.colour)
+    table::rows(&header, cells, look)
 }
 
 /// `+3`, `-2`, `0`
@@ -289,6 +289,7 @@ mod tests {
         wide: false,
         colour: false,
         now: jiff::Timestamp::UNIX_EPOCH,
+        width: None,
     };
 
     fn load(peer: &str, before: u32, after: u32) -> ShardLoad {

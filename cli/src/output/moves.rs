@@ -122,7 +122,7 @@ fn changes(changes: &[ShardChange], truncated: bool, look: Look) -> String {
         false => changes.get(..CHANGES_MAX).unwrap_or(changes),
     };
     let rows = shown.iter().map(|change| change.row(look));
-    let mut text = format!("\n{}", table::rows(&ShardChange::header(look.wide), rows, look.colour));
+    let mut text = format!("\n{}", table::rows(&ShardChange::header(look.wide), rows, look));
     let more = changes.len() - shown.len();
     if more > 0 {
         text.push_str(&format!("and {more} more: -o wide shows them\n"));

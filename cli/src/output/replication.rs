@@ -28,7 +28,7 @@ pub fn screen(status: &ReplicationStatus, look: Look) -> String {
     let mut clusters: Vec<&Cluster> = status.clusters.iter().collect();
     clusters.sort_by_key(|cluster| cluster.id != status.active);
     let rows = clusters.into_iter().map(|cluster| row(status, cluster, look));
-    let mut text = format!("{}\n{}", clean(&title), table::rows(&header, rows, look.colour));
+    let mut text = format!("{}\n{}", clean(&title), table::rows(&header, rows, look));
     for note in notes(status, look) {
         text.push_str(&format!("{}\n", clean(&note)));
     }

@@ -131,7 +131,7 @@ pub fn screen(status: &Status, warnings: &[(u64, String)], over: &str, look: Loo
     out.push_str(&table::rows(
         &header(look),
         status.nodes.iter().map(|node| row(node, look)),
-        look.colour,
+        look,
     ));
     if !status.alarms.is_empty() {
         out.push('\n');
@@ -143,7 +143,7 @@ pub fn screen(status: &Status, warnings: &[(u64, String)], over: &str, look: Loo
                 Text::new(&alarm.detail),
             ]
         });
-        out.push_str(&table::rows(&["alarm", "node", "since", "detail"], alarms, look.colour));
+        out.push_str(&table::rows(&["alarm", "node", "since", "detail"], alarms, look));
     }
     if !warnings.is_empty() {
         out.push('\n');
@@ -151,7 +151,7 @@ pub fn screen(status: &Status, warnings: &[(u64, String)], over: &str, look: Loo
             let line = Text::new(line);
             vec![(*node).into(), line.styled(style::YELLOW)]
         });
-        out.push_str(&table::rows(&["node", "warning"], warnings, look.colour));
+        out.push_str(&table::rows(&["node", "warning"], warnings, look));
     }
     out
 }
@@ -187,6 +187,11 @@ fn summary(status: &Status, over: &str, look: Look) -> Vec<(&'static str, Text)>
             status.voters_needed
         ),
         (true, 0) => format!("a leader is heard of; how many of {voters} voters answer, it alone knows"),
+        (false, answer) if answer >= status.voters_needed => {
+            let causes = status.nodes.iter().filter_map(rebuilt);
+            let verdict = format!("none: nothing can be committed, although {answer} of {voters} voters answer");
+            std::iter::once(verdict).chain(causes).collect::<Vec<_>>().join("; ")
+        }
         (_, answer) => format!("{answer} of {voters} voters answer, {} needed", status.voters_needed),
     };
     let quorum = Text::from(quorum).styled(if status.quorum { style::GREEN } else { style::RED });

@@ -1,10 +1,13 @@
 //! Tables and lists of details, without frames: columns that `awk` can read as well as people.
 
+mod fit;
+
 use std::borrow::Cow;
 
 use anstyle::Style;
 use comfy_table::{Cell, ContentArrangement, Table, presets};
 
+use self::fit::Layout;
 use super::{Look, clean, style::paint};
 
 /// Text with a style, kept apart until it is known whether colour is wanted.
@@ -45,7 +48,23 @@ impl Text {
 
     /// How many columns of a terminal it takes.
     pub fn width(&self) -> usize {
-        self.text.chars().count()
+        display_width(&self.text)
+    }
+
+    /// Returns the text cut to `width`, with an ellipsis if it was longer.
+    fn shortened(&self, width: usize) -> Self {
+        if self.width() <= width {
+            return self.clone();
+        }
+        let mut used = 0;
+        let kept = self.text.chars().take_while(|character| {
+            used += display_width(character.encode_utf8(&mut [0; 4]));
+            used < width
+        });
+        Self {
+            text: kept.chain(['…']).collect(),
+            style: self.style,
+        }
     }
 
     /// True where there is nothing to say.
@@ -60,25 +79,65 @@ impl<T: ToString> From<T> for Text {
     }
 }
 
-/// A header and rows, aligned. Every line ends with a line end and without blanks.
-pub fn rows(header: &[&str], rows: impl IntoIterator<Item = Vec<Text>>, colour: bool) -> String {
-    page(header, rows, &mut Vec::new(), colour)
+/// Returns the number of terminal columns that a text takes.
+fn display_width(text: &str) -> usize {
+    if text.is_ascii() {
+        return text.len();
+    }
+    // The table library knows wide and combining characters, but only measures cells.
+    let widths = plain().add_row([text]).column_max_content_widths();
+    widths.into_iter().map(usize::from).sum()
 }
 
-/// The same for one page of several: no column is narrower than it was on the page before, which `widths` remembers.
-pub fn page(
-    header: &[&str],
-    rows: impl IntoIterator<Item = Vec<Text>>,
-    widths: &mut Vec<usize>,
-    colour: bool,
-) -> String {
-    let rows: Vec<Vec<Text>> = rows.into_iter().collect();
-    widths.resize(header.len(), 0);
-    for row in &rows {
-        for (width, cell) in widths.iter_mut().zip(row) {
-            *width = (*width).max(cell.width());
+/// A header and rows, aligned. Every line ends with a line end and without blanks.
+pub fn rows(header: &[&str], rows: impl IntoIterator<Item = Vec<Text>>, look: Look) -> String {
+    Pages::default().next(header, rows, look)
+}
+
+/// A table that is written in parts, as pages or events arrive. Its columns grow with their content.
+#[derive(Debug, Default)]
+pub struct Pages {
+    /// The widest cell of each column so far.
+    widths: Vec<usize>,
+    /// The layout of the last part, if it had to be narrowed.
+    narrowed: Option<Layout>,
+    has_header: bool,
+}
+
+impl Pages {
+    /// Starts with room for cells of these widths.
+    pub fn with_widths(widths: &[usize]) -> Self {
+        Self {
+            widths: widths.to_vec(),
+            ..Self::default()
         }
     }
+
+    /// Lays out the next rows. The header comes first, and again if the layout for a narrow terminal changes.
+    pub fn next(&mut self, header: &[&str], rows: impl IntoIterator<Item = Vec<Text>>, look: Look) -> String {
+        let rows: Vec<Vec<Text>> = rows.into_iter().collect();
+        self.widths.resize(header.len(), 0);
+        for row in &rows {
+            for (width, cell) in self.widths.iter_mut().zip(row).filter(|(_, cell)| !cell.is_absent()) {
+                *width = (*width).max(cell.width());
+            }
+        }
+        let narrowed = look.width.and_then(|width| Layout::narrow(header, &self.widths, width));
+        let mut text = match &narrowed {
+            Some(layout) => rows.iter().fold(layout.header(header), |text, row| {
+                text + &layout.row(header, row, look.colour)
+            }),
+            None => at_full_width(header, &rows, &self.widths, look.colour),
+        };
+        if self.has_header && narrowed == self.narrowed {
+            text.drain(..text.find('\n').map_or(0, |end| end + 1));
+        }
+        (self.has_header, self.narrowed) = (true, narrowed);
+        text
+    }
+}
+
+fn at_full_width(header: &[&str], rows: &[Vec<Text>], widths: &[usize], colour: bool) -> String {
     let header: Vec<String> = header
         .iter()
         .zip(widths)
@@ -86,10 +145,10 @@ pub fn page(
         .collect();
     let mut table = plain();
     table.set_header(header.iter().map(Cell::new));
-    for row in &rows {
+    for row in rows {
         table.add_row(row.iter().map(|cell| Cell::new(&cell.text)));
     }
-    finish(&mut table, &rows, 1, colour)
+    finish(&mut table, rows, 1, colour)
 }
 
 /// Names and values, one pair on a line, aligned.
@@ -160,6 +219,13 @@ mod tests {
     use super::super::style;
     use super::*;
 
+    const LOOK: Look = Look {
+        wide: false,
+        colour: false,
+        now: jiff::Timestamp::UNIX_EPOCH,
+        width: None,
+    };
+
     #[test]
     fn columns_line_up_with_and_without_colour() {
         let cells = || {
@@ -168,20 +234,38 @@ mod tests {
                 vec![Text::new("peer-two"), Text::new("")],
             ]
         };
-        let table = rows(&["id", "status"], cells(), false);
+        let table = rows(&["id", "status"], cells(), LOOK);
         assert_eq!(table, "ID        STATUS\np1        active\npeer-two  -\n");
-        let coloured = rows(&["id", "status"], cells(), true);
+        let coloured = rows(&["id", "status"], cells(), Look { colour: true, ..LOOK });
         assert_eq!(coloured.replace("\u{1b}[32m", "").replace("\u{1b}[0m", ""), table);
         assert!(coloured.contains("\u{1b}[32mactive"));
     }
 
     #[test]
     fn columns_stay_where_they_were_on_the_page_before() {
-        let mut widths = Vec::new();
+        let mut pages = Pages::default();
         let row = |id: &str| vec![vec![Text::new(id), Text::new("active")]];
-        page(&["id", "status"], row("a-long-one"), &mut widths, false);
-        let second = page(&["id", "status"], row("p1"), &mut widths, false);
-        assert_eq!(second, "ID          STATUS\np1          active\n");
+        pages.next(&["id", "status"], row("a-long-one"), LOOK);
+        let second = pages.next(&["id", "status"], row("p1"), LOOK);
+        assert_eq!(second, "p1          active\n");
+    }
+
+    #[test]
+    fn header_is_repeated_if_a_later_page_needs_a_narrower_layout() {
+        let (mut pages, look) = (
+            Pages::default(),
+            Look {
+                width: Some(20),
+                ..LOOK
+            },
+        );
+        let mut next = |owner| pages.next(&["id", "owner"], [vec![Text::new("p1"), Text::new(owner)]], look);
+        assert_eq!(next("sre"), "ID  OWNER\np1  sre\n");
+        assert_eq!(
+            next("日本日本日 本日本日本"),
+            "ID  OWNER\np1  日本日本日 本日…\n  owner: 日本日本日\n    本日本日本\n"
+        );
+        assert_eq!(next("net"), "p1  net\n");
     }
 
     #[test]

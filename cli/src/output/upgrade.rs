@@ -37,7 +37,7 @@ pub fn screen(upgrade: &Upgrade, look: Look) -> String {
         };
         vec![node.node.into(), Text::new(&node.version), level]
     });
-    out.push_str(&table::rows(&["node", "version", "up to level"], rows, look.colour));
+    out.push_str(&table::rows(&["node", "version", "up to level"], rows, look));
     if !upgrade.blockers.is_empty() {
         out.push('\n');
         for blocker in &upgrade.blockers {

@@ -13,7 +13,7 @@ use super::{
     config, diff, operations,
     rebalance::{self, controller, events},
     shards, style,
-    table::Text,
+    table::{Pages, Text},
     time::{clock, rfc3339},
 };
 use crate::failure::Failure;
@@ -21,8 +21,7 @@ use crate::failure::Failure;
 /// Lines whose columns line up as far as that can be known.
 pub struct Lines {
     columns: &'static [&'static str],
-    widths: Vec<usize>,
-    begun: bool,
+    pages: Pages,
 }
 
 const RECORDS: &[&str] = &["revision", "time", "change", "record", "actor", "action", "what"];
@@ -44,8 +43,7 @@ impl Lines {
     fn new(columns: &'static [&'static str], widths: &[usize]) -> Self {
         Self {
             columns,
-            widths: widths.to_vec(),
-            begun: false,
+            pages: Pages::with_widths(widths),
         }
     }
 
@@ -63,7 +61,7 @@ impl Lines {
             }
             Some(Part::Begun(_) | Part::Progress(_)) | None => Ok(Vec::new()),
         };
-        Ok(self.lines(&rows?, look.colour))
+        Ok(self.lines(rows?, look))
     }
 
     /// The line of an entry of the audit trail.
@@ -78,40 +76,15 @@ impl Lines {
             Text::new(&record.ticket),
             Text::new(&record.reason),
         ];
-        self.lines(&[cells], look.colour)
+        self.lines(vec![cells], look)
     }
 
     /// What comes together is measured together, so that the header stands above it.
-    fn lines<const N: usize>(&mut self, rows: &[[Text; N]], colour: bool) -> String {
-        let mut out = String::new();
-        for row in rows {
-            for (width, cell) in self.widths.iter_mut().zip(row) {
-                *width = (*width).max(cell.width());
-            }
+    fn lines<const N: usize>(&mut self, rows: Vec<[Text; N]>, look: Look) -> String {
+        if rows.is_empty() {
+            return String::new();
         }
-        if !self.begun && !rows.is_empty() {
-            self.begun = true;
-            let header: Vec<Text> = self
-                .columns
-                .iter()
-                .map(|column| Text::from(column.to_uppercase()))
-                .collect();
-            self.pad(&mut out, &header, false);
-        }
-        for row in rows {
-            self.pad(&mut out, row, colour);
-        }
-        out
-    }
-
-    fn pad(&self, out: &mut String, cells: &[Text], colour: bool) {
-        let mut line = String::new();
-        for (width, cell) in self.widths.iter().zip(cells) {
-            line.push_str(&cell.paint(colour));
-            line.push_str(&" ".repeat(width.saturating_sub(cell.width()) + 2));
-        }
-        out.push_str(line.trim_end());
-        out.push('\n');
+        self.pages.next(self.columns, rows.into_iter().map(Vec::from), look)
     }
 }
 
@@ -276,6 +249,7 @@ mod tests {
             wide: false,
             colour: false,
             now: jiff::Timestamp::UNIX_EPOCH,
+            width: None,
         };
         let text = Lines::of_records().records(&message, look).unwrap();
         let at = text.lines().next().unwrap().find("WHAT").unwrap();

@@ -548,7 +548,8 @@ async fn empty_pages_are_followed_to_their_end_and_never_in_a_circle() {
         ],
     );
     let ran = mesh(&node, "audit list --actor nobody -o name").await;
-    assert_eq!((ran.exit, ran.out.lines().count(), node.asked().len()), (0, count, 4));
+    let pages = node.requests::<proto::v1::ListAuditRecordsRequest>("ListAuditRecords");
+    assert_eq!((ran.exit, ran.out.lines().count(), pages.len()), (0, count, 4));
 
     let node = Fake::default();
     node.says("ListAuditRecords", [page("c1", vec![]), page("", vec![])]);

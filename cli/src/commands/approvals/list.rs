@@ -6,7 +6,8 @@ use proto::v1::{ListApprovalsRequest, WatchApprovalsRequest, approval::Status};
 use crate::{
     app::App,
     failure::Failure,
-    listing,
+    filters,
+    listing::{self, Coverage},
     watching::{self, ListWatch},
 };
 
@@ -16,7 +17,7 @@ pub struct Args {
     /// Only requests of this status: pending, approved, rejected, expired or stale
     #[arg(long, value_name = "STATUS", value_parser = status)]
     status: Option<Status>,
-    /// Only requests about this record: peer/p1
+    /// Only requests about this record: peer/p1, or p1
     #[arg(long, value_name = "KIND/ID", default_value = "", hide_default_value = true)]
     target: String,
     /// Only requests of this person
@@ -45,6 +46,8 @@ fn status(text: &str) -> Result<Status, String> {
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     if args.watch.watch {
         args.page.unwatched()?;
+        filters::note_target(app, &args.target)?;
+        filters::note_action(app, &args.action)?;
         let request = WatchApprovalsRequest {
             snapshot: true,
             status: args.status.unwrap_or_default().into(),
@@ -64,8 +67,14 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         requester: args.requester.clone(),
         action: args.action.clone(),
     };
-    listing::list(app, &args.page, |limit, cursor| {
+    let coverage = listing::list_with(app, &args.page, &[], |limit, cursor| {
         client.list_approvals(request(limit, cursor))
     })
-    .await
+    .await?;
+    if coverage == Coverage::Empty {
+        filters::note_target(app, &args.target)?;
+        filters::note_action(app, &args.action)?;
+        filters::note_case(app, "--requester", &args.requester)?;
+    }
+    Ok(())
 }

@@ -16,7 +16,7 @@ use crate::{
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Write all of them to a file (`-` is standard output), for `mesh audit verify --checkpoint FILE`
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["limit", "cursor"])]
+    #[arg(long, value_name = "FILE", value_parser = crate::values::path(), conflicts_with_all = ["limit", "cursor"])]
     out: Option<PathBuf>,
     #[command(flatten)]
     page: listing::Page,

@@ -9,6 +9,7 @@ use crate::{
     app::App,
     destination::{Content, Destination},
     failure::Failure,
+    filters,
     output::{Format, clean, json, style, table},
     progress,
     values::moment,
@@ -18,6 +19,7 @@ use crate::{
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The file to write, as JSON lines; `-` is standard output. Until it is whole it is called FILE.part
+    #[arg(value_parser = crate::values::path())]
     file: PathBuf,
     /// Replace the file if there is one
     #[arg(long)]
@@ -71,7 +73,11 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         last_revision,
         bytes,
     };
-    show(app, &document)
+    show(app, &document)?;
+    if args.from.is_none() && args.after_revision == 0 && first_revision != 1 {
+        filters::note_history_floor(app).await?;
+    }
+    Ok(())
 }
 
 fn show(app: &mut App<'_>, document: &Document) -> Result<(), Failure> {

@@ -3,7 +3,13 @@
 use proto::v1::ListAuditRecordsRequest;
 
 use super::which::Which;
-use crate::{app::App, failure::Failure, listing, values::moment};
+use crate::{
+    app::App,
+    failure::Failure,
+    filters,
+    listing::{self, Coverage},
+    values::moment,
+};
 
 /// Records shown where no limit is given: the trail only grows.
 const LIMIT: u32 = 100;
@@ -54,8 +60,17 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         limit: Some(args.limit),
         cursor: args.cursor.clone(),
     };
-    listing::list(app, &page, |limit, cursor| {
+    let coverage = listing::list_with(app, &page, &[], |limit, cursor| {
         client.list_audit_records(request(limit, cursor))
     })
-    .await
+    .await?;
+    if coverage == Coverage::Empty {
+        which.explain(app)?;
+    }
+    // The server refuses a lower bound that is older than history.
+    let is_unbounded = args.from.is_none() && args.after_revision == 0;
+    if is_unbounded && (args.oldest_first || coverage != Coverage::Truncated) {
+        filters::note_history_floor(app).await?;
+    }
+    Ok(())
 }

@@ -7,6 +7,7 @@ use super::which::Which;
 use crate::{
     app::App,
     failure::Failure,
+    filters,
     watching::{self, WatchArgs},
 };
 
@@ -23,6 +24,10 @@ pub struct Args {
 }
 
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
+    args.which.explain(app)?;
+    if args.all {
+        filters::note_history_floor(app).await?;
+    }
     let Which {
         actor,
         target,

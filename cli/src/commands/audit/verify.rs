@@ -1,10 +1,6 @@
 //! `mesh audit verify`
 
-use std::{
-    fs::File,
-    io::Read as _,
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
 
 use api_client::audit::{self, Report};
 use proto::v1::{AuditCheckpoint, ListAuditCheckpointsResponse};
@@ -13,13 +9,14 @@ use serde::Serialize;
 use crate::{
     app::App,
     destination::{Content, Destination, is_pipe},
+    document::Document as InputDocument,
     failure::Failure,
     output::{Format, clean, json, style, table},
     progress,
 };
 
 /// A file of checkpoints is never larger: each is a few KiB.
-const FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
+const FILE_MEBIBYTES_MAX: u64 = 16;
 
 /// What to check against.
 #[derive(Debug, clap::Args)]
@@ -29,7 +26,7 @@ pub struct Args {
     #[arg(long = "checkpoint", value_name = "FILE", value_parser = crate::values::input_file())]
     checkpoints: Vec<PathBuf>,
     /// Write the newest checkpoint that holds to a file, to check against later; `-` is standard output
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = crate::values::path())]
     export: Option<PathBuf>,
     /// Check this export instead of the mesh, which is not asked for anything; signatures by the CA of --ca or of the
     /// context
@@ -90,21 +87,15 @@ fn read(path: &Path) -> Result<Vec<AuditCheckpoint>, Failure> {
             "give a file that `mesh audit verify --export` wrote",
         )
     };
-    let file = File::open(path).map_err(|error| cannot(error.to_string()))?;
-    let mut bytes = Vec::new();
-    file.take(FILE_BYTES_MAX + 1)
-        .read_to_end(&mut bytes)
-        .map_err(|error| cannot(error.to_string()))?;
-    if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(cannot("larger than 16 MiB".to_owned()));
+    let document = InputDocument::read(path, FILE_MEBIBYTES_MAX).map_err(cannot)?;
+    if document.is_empty() {
+        return Err(cannot("it is empty".to_owned()));
     }
-    let text = api_input::text::decode(&bytes).map_err(|error| cannot(error.to_string()))?;
-    let bytes = text.as_bytes();
-    if let Ok(page) = proto::json::from_slice::<ListAuditCheckpointsResponse>(bytes) {
-        return Ok(page.items);
+    match document.decode::<ListAuditCheckpointsResponse>() {
+        Ok(page) => Ok(page.items),
+        Err(why) if document.member("items").is_array() => Err(cannot(why)),
+        Err(_) => Ok(vec![document.decode().map_err(cannot)?]),
     }
-    let one = proto::json::from_slice::<AuditCheckpoint>(bytes).map_err(|error| cannot(error.to_string()))?;
-    Ok(vec![one])
 }
 
 async fn export(app: &mut App<'_>, path: &Path, report: &Report) -> Result<(), Failure> {

@@ -2,13 +2,15 @@
 
 use proto::v1::audit_record::Outcome;
 
+use crate::{app::App, failure::Failure, filters};
+
 /// Which records.
 #[derive(Debug, clap::Args)]
 pub struct Which {
     /// Only what this subject did, or asked for
     #[arg(long, value_name = "SUBJECT", default_value = "", hide_default_value = true)]
     pub actor: String,
-    /// Only what was done to this record: peer/p1
+    /// Only what was done to this record: peer/p1, or p1
     #[arg(long, value_name = "KIND/ID", default_value = "", hide_default_value = true)]
     pub target: String,
     /// Only this action: peers.drain
@@ -20,6 +22,15 @@ pub struct Which {
     /// Only what was done under this ticket
     #[arg(long, value_name = "ID", default_value = "", hide_default_value = true)]
     pub ticket: String,
+}
+
+impl Which {
+    /// Notes the filters that are likely to match nothing.
+    pub fn explain(&self, app: &mut App<'_>) -> Result<(), Failure> {
+        filters::note_case(app, "--actor", &self.actor)?;
+        filters::note_target(app, &self.target)?;
+        filters::note_action(app, &self.action)
+    }
 }
 
 fn outcome(text: &str) -> Result<Outcome, String> {

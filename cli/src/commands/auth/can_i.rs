@@ -101,5 +101,5 @@ fn rows(app: &App<'_>, answer: &ListActionsResponse, wide: bool) -> String {
         }
         row
     });
-    table::rows(&header, rows, app.streams.colour)
+    table::rows(&header, rows, app.look())
 }

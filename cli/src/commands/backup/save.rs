@@ -18,6 +18,7 @@ use crate::{
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The file to write; `-` is standard output. Until it is whole it is called FILE.part
+    #[arg(value_parser = crate::values::path())]
     file: PathBuf,
     /// Replace the file if there is one
     #[arg(long)]

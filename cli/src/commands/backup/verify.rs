@@ -16,6 +16,7 @@ use crate::{app::App, failure::Failure, progress};
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The backup; `-` is standard input
+    #[arg(value_parser = crate::values::path())]
     file: PathBuf,
 }
 

@@ -1,25 +1,22 @@
 //! `mesh clusters apply`
 
-use std::{
-    io::Read as _,
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
 
 use proto::v1::{
-    ApplyClusterRequest, Cluster, GetClusterRequest,
+    ApplyClusterRequest, Cluster, GetClusterRequest, ListClustersResponse,
     cluster::{Fencing, State},
 };
-use serde_json::Value;
 
 use crate::{
     app::App,
+    document::Document,
     failure::Failure,
     labels,
     mutation::{self, Effect, MutationArgs},
 };
 
 /// A descriptor is never larger.
-const FILE_BYTES_MAX: u64 = 1024 * 1024;
+const FILE_MEBIBYTES_MAX: u64 = 1;
 
 /// The descriptor, whole: what is not said is not kept.
 #[derive(Debug, clap::Args)]
@@ -27,7 +24,7 @@ pub struct Args {
     /// The cluster's id: [a-z0-9]([a-z0-9._-]{0,62}[a-z0-9])?
     #[arg(required_unless_present = "file")]
     id: Option<String>,
-    /// Read the descriptor from a file, TOML or JSON, as `mesh clusters get -o json` writes it; `-` is standard input. The
+    /// Read the descriptor from a JSON, YAML or TOML file, as `mesh clusters get` writes it; `-` is standard input. The
     /// file's etag, if any, stands for --if-match
     #[arg(
         short,
@@ -50,7 +47,7 @@ pub struct Args {
     #[arg(long, value_name = "HOW", value_parser = fencing)]
     fencing: Option<Fencing>,
     /// Where other clusters reach it for replication; may be given several times
-    #[arg(long = "replication-endpoint", value_name = "HOST:PORT")]
+    #[arg(long = "replication-endpoint", value_name = "HOST:PORT", value_parser = api_input::address::bracket)]
     endpoint: Vec<String>,
     /// Who answers for it; may be given several times, at least once
     #[arg(long, value_name = "NAME")]
@@ -111,14 +108,19 @@ fn from_file(path: &Path, id: Option<&str>) -> Result<(ApplyClusterRequest, Stri
     let cannot = |why: String| {
         Failure::usage(
             format!("{}: {why}", path.display()),
-            "write it like the output of `mesh clusters get ID -o json`, in JSON or TOML",
+            "write it like the output of `mesh clusters get ID -o json`, in JSON, YAML or TOML",
         )
     };
-    let text = read(path).map_err(|error| cannot(error.to_string()))?;
-    let document = parse(&text).map_err(cannot)?;
-    let has_priority = document.get("priority").is_some();
-    let cluster: Cluster =
-        proto::json::from_slice(document.to_string().as_bytes()).map_err(|error| cannot(error.to_string()))?;
+    let id = id.map(str::to_ascii_lowercase);
+    let id = id.as_deref();
+    let document = Document::read(path, FILE_MEBIBYTES_MAX).map_err(cannot)?;
+    let (mut cluster, has_priority) = descriptor(document, id).map_err(cannot)?;
+    cluster.id = cluster.id.trim().to_ascii_lowercase();
+    let endpoints = cluster
+        .replication_endpoints
+        .iter()
+        .map(|endpoint| api_input::address::bracket(endpoint));
+    let replication_endpoints = endpoints.collect::<Result<_, _>>().map_err(cannot)?;
     match id {
         Some(id) if !cluster.id.is_empty() && cluster.id != id => {
             return Err(cannot(format!("it describes cluster `{}`, not `{id}`", cluster.id)));
@@ -132,7 +134,7 @@ fn from_file(path: &Path, id: Option<&str>) -> Result<(ApplyClusterRequest, Stri
         state: cluster.state,
         priority: has_priority.then_some(cluster.priority),
         fencing: cluster.fencing,
-        replication_endpoints: cluster.replication_endpoints,
+        replication_endpoints,
         owners: cluster.owners,
         annotations: cluster.annotations,
         ..ApplyClusterRequest::default()
@@ -140,24 +142,29 @@ fn from_file(path: &Path, id: Option<&str>) -> Result<(ApplyClusterRequest, Stri
     Ok((request, cluster.etag))
 }
 
-fn read(path: &Path) -> std::io::Result<String> {
-    let mut bytes = Vec::new();
-    let file = std::fs::File::open(path)?;
-    file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
-    if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(std::io::Error::other("larger than 1 MiB"));
+/// Finds the descriptor in the output of `get`, of a dry run, or of `list`. The flag is true if it sets a priority.
+fn descriptor(mut document: Document, id: Option<&str>) -> Result<(Cluster, bool), String> {
+    document.remove("preview");
+    if document.member("items").is_null() {
+        return Ok((document.decode()?, !document.member("priority").is_null()));
     }
-    let text = api_input::text::decode(&bytes).map_err(std::io::Error::other)?;
-    Ok(text.into_owned())
-}
-
-/// JSON where it begins like JSON, otherwise TOML.
-fn parse(text: &str) -> Result<Value, String> {
-    if text.trim_start().starts_with('{') {
-        return serde_json::from_str(text).map_err(|error| error.to_string());
-    }
-    let table: toml::Table = text.parse().map_err(|error: toml::de::Error| error.to_string())?;
-    serde_json::to_value(table).map_err(|error| error.to_string())
+    let mut items = document.decode::<ListClustersResponse>()?.items;
+    let index = match (id, items.len()) {
+        (None, 1) => 0,
+        (None, count) => {
+            return Err(format!(
+                "it lists {count} clusters; name one: `mesh clusters apply ID -f FILE`"
+            ));
+        }
+        (Some(id), _) => items
+            .iter()
+            .position(|cluster| cluster.id.eq_ignore_ascii_case(id))
+            .ok_or_else(|| format!("it does not list cluster `{id}`"))?,
+    };
+    Ok((
+        items.swap_remove(index),
+        !document.member("items")[index]["priority"].is_null(),
+    ))
 }
 
 #[cfg(test)]

@@ -2,7 +2,12 @@
 
 use proto::v1::ListConfigVersionsRequest;
 
-use crate::{app::App, failure::Failure, listing};
+use crate::{
+    app::App,
+    failure::Failure,
+    filters,
+    listing::{self, Coverage},
+};
 
 /// How many versions, newest first, as far back as history is kept.
 #[derive(Debug, clap::Args)]
@@ -13,8 +18,12 @@ pub struct Args {
 
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let client = app.client()?;
-    listing::list(app, &args.page, |limit, cursor| {
+    let coverage = listing::list_with(app, &args.page, &[], |limit, cursor| {
         client.list_config_versions(ListConfigVersionsRequest { limit, cursor })
     })
-    .await
+    .await?;
+    if coverage != Coverage::Truncated {
+        filters::note_history_floor(app).await?;
+    }
+    Ok(())
 }

@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 use crate::{
     app::App,
     failure::Failure,
-    output::{Format, clean, json, table},
+    output::{Format, Look, clean, json, table},
 };
 
 /// How much to show.
@@ -32,7 +32,7 @@ pub fn run(app: &mut App<'_>, args: &Args) -> Result<(), Failure> {
         Format::Jsonl => json::document_line(&document(&settings, args))?,
         Format::Yaml => json::document_yaml(&document(&settings, args))?,
         Format::Name => format!("context/{}\n", clean(&plain(&settings[0].value))),
-        Format::Table | Format::Wide => rows(&settings, args, app.streams.colour),
+        Format::Table | Format::Wide => rows(&settings, args, app.look()),
     };
     Ok(app.text(&text)?)
 }
@@ -88,7 +88,7 @@ fn document(settings: &[Setting], args: &Args) -> Value {
     Value::Object(members.collect::<Map<_, _>>())
 }
 
-fn rows(settings: &[Setting], args: &Args, colour: bool) -> String {
+fn rows(settings: &[Setting], args: &Args, look: Look) -> String {
     let mut header = vec!["setting", "value"];
     if args.show_origin {
         header.push("origin");
@@ -100,7 +100,7 @@ fn rows(settings: &[Setting], args: &Args, colour: bool) -> String {
         }
         row
     });
-    table::rows(&header, rows, colour)
+    table::rows(&header, rows, look)
 }
 
 fn plain(value: &Value) -> String {

@@ -85,7 +85,7 @@ fn show_all(app: &mut App<'_>, answers: Vec<Answered<LogLevel>>) -> Result<(), F
         Format::Table | Format::Wide => table::rows(
             &LogLevel::header(look.wide),
             levels.iter().map(|level| level.row(look)),
-            look.colour,
+            look,
         ),
     };
     app.text(&text)?;

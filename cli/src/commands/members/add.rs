@@ -12,10 +12,10 @@ pub struct Args {
     #[arg(value_name = "NODE", value_parser = super::number())]
     node: u64,
     /// Where its API is
-    #[arg(long, value_name = "HOST:PORT")]
+    #[arg(long, value_name = "HOST:PORT", value_parser = api_input::address::bracket)]
     api: String,
     /// Where other nodes reach it
-    #[arg(long, value_name = "HOST:PORT")]
+    #[arg(long, value_name = "HOST:PORT", value_parser = api_input::address::bracket)]
     raft: String,
     #[command(flatten)]
     change: ChangeArgs,

@@ -29,7 +29,7 @@ pub struct Args {
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = crate::values::duration, allow_hyphen_values = true)]
     ttl: Duration,
     /// Write the token to this new file, readable only by you, instead of showing it; `-` is standard output
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = crate::values::path())]
     out: Option<PathBuf>,
     #[command(flatten)]
     change: ChangeArgs,

@@ -6,7 +6,8 @@ use proto::v1::{ListOperationsRequest, WatchOperationsRequest, operation::State}
 use crate::{
     app::App,
     failure::Failure,
-    listing,
+    filters,
+    listing::{self, Coverage},
     watching::{self, ListWatch},
 };
 
@@ -16,7 +17,7 @@ pub struct Args {
     /// Only operations in this state: running, succeeded, cancelled or failed
     #[arg(long, value_name = "STATE", value_parser = state)]
     state: Option<State>,
-    /// Only operations on this record: peer/p1
+    /// Only operations on this record: peer/p1, or p1
     #[arg(long, value_name = "KIND/ID", default_value = "", hide_default_value = true)]
     target: String,
     #[command(flatten)]
@@ -35,6 +36,7 @@ fn state(text: &str) -> Result<State, String> {
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     if args.watch.watch {
         args.page.unwatched()?;
+        filters::note_target(app, &args.target)?;
         let request = WatchOperationsRequest {
             snapshot: true,
             state: args.state.unwrap_or_default().into(),
@@ -50,8 +52,12 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         state: args.state.unwrap_or_default().into(),
         target: args.target.clone(),
     };
-    listing::list(app, &args.page, |limit, cursor| {
+    let coverage = listing::list_with(app, &args.page, &[], |limit, cursor| {
         client.list_operations(request(limit, cursor))
     })
-    .await
+    .await?;
+    if coverage == Coverage::Empty {
+        filters::note_target(app, &args.target)?;
+    }
+    Ok(())
 }

@@ -24,6 +24,7 @@ pub struct Args {
 
 /// Tables get a line for every version, `jsonl` a document; the other formats show the operation once it has ended.
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
+    app.end_with_reader();
     let client = app.client()?;
     let ended = wait::until_ended(app, &client, &args.id, args.timeout, version).await?;
     match app.format() {

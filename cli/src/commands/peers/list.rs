@@ -6,7 +6,8 @@ use proto::v1::{ListPeersRequest, WatchPeersRequest, peer::Status};
 use crate::{
     app::App,
     failure::Failure,
-    listing,
+    filters,
+    listing::{self, Coverage},
     watching::{self, ListWatch},
 };
 
@@ -44,6 +45,7 @@ fn status(text: &str) -> Result<Status, String> {
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     if args.watch.watch {
         args.page.unwatched()?;
+        filters::note_cluster(app, &args.cluster).await?;
         let request = WatchPeersRequest {
             snapshot: true,
             status: args.status.unwrap_or_default().into(),
@@ -61,8 +63,13 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         cluster: args.cluster.clone(),
         selector: args.selector.clone(),
     };
-    listing::list(app, &args.page, |limit, cursor| {
+    let coverage = listing::list_with(app, &args.page, &[], |limit, cursor| {
         client.list_peers(request(limit, cursor))
     })
-    .await
+    .await?;
+    if coverage == Coverage::Empty {
+        filters::note_cluster(app, &args.cluster).await?;
+        filters::note_case(app, "--selector", &args.selector)?;
+    }
+    Ok(())
 }

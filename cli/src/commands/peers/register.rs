@@ -15,7 +15,7 @@ pub struct Args {
     /// The peer's id: [a-z0-9]([a-z0-9._-]{0,62}[a-z0-9])?
     id: String,
     /// Where it listens; may be given several times, in order of preference
-    #[arg(long, value_name = "HOST:PORT", required = true)]
+    #[arg(long, value_name = "HOST:PORT", value_parser = api_input::address::bracket, required = true)]
     endpoint: Vec<String>,
     /// The cluster that it belongs to [default: the cluster that answers]
     #[arg(long, value_name = "ID", default_value = "", hide_default_value = true)]

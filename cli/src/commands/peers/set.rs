@@ -27,7 +27,7 @@ pub struct Args {
     #[arg(long, value_name = "ROLE", group = "what")]
     role: Option<String>,
     /// Where it listens, instead of what there was; may be given several times, in order of preference
-    #[arg(long, value_name = "HOST:PORT", group = "what")]
+    #[arg(long, value_name = "HOST:PORT", value_parser = api_input::address::bracket, group = "what")]
     endpoint: Vec<String>,
     #[command(flatten)]
     mutation: MutationArgs,

@@ -30,7 +30,7 @@ pub struct Args {
     #[arg(long, value_name = "ID", default_value = "", hide_default_value = true)]
     tail: String,
     /// Write the tails to a file, as JSON lines; `-` is standard output
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["import", "limit", "cursor"])]
+    #[arg(long, value_name = "FILE", value_parser = crate::values::path(), conflicts_with_all = ["import", "limit", "cursor"])]
     export: Option<PathBuf>,
     /// With --export: replace the file if it exists
     #[arg(long, requires = "export")]

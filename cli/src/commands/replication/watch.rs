@@ -33,6 +33,7 @@ fn interval(text: &str) -> Result<Duration, String> {
 
 /// Polls the status. After the first response an outage does not end the watch.
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
+    app.end_with_reader();
     let client = app.client()?;
     let first = client.get_replication(GetReplicationRequest {}).await?.message;
     show(app, &first)?;

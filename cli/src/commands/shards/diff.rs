@@ -50,6 +50,10 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         return Ok(());
     }
     let more = if answer.truncated { " at least" } else { "" };
+    let hint = match answer.truncated {
+        true => "the list of changes is cut: narrow it with --namespace, --from and --to",
+        false => "`mesh shards history` shows who changed a shard, and why",
+    };
     Err(Failure::found(
         "differs",
         format!(
@@ -62,6 +66,6 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
             answer.to_revision
         )
         .trim_start(),
-        "`mesh shards history` shows who changed a shard, and why",
+        hint,
     ))
 }

@@ -3,7 +3,12 @@
 use proto::v1::ListShardHistoryRequest;
 
 use super::which::{self, Id};
-use crate::{app::App, failure::Failure, listing};
+use crate::{
+    app::App,
+    failure::Failure,
+    filters,
+    listing::{self, Coverage},
+};
 
 /// Which shard, and how much of it, as far back as history is kept.
 #[derive(Debug, clap::Args)]
@@ -18,7 +23,7 @@ pub struct Args {
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let client = app.client()?;
     let Id { namespace, shard } = args.shard;
-    listing::list(app, &args.page, |limit, cursor| {
+    let coverage = listing::list_with(app, &args.page, &[], |limit, cursor| {
         client.list_shard_history(ListShardHistoryRequest {
             namespace: namespace.clone(),
             shard,
@@ -26,5 +31,9 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
             cursor,
         })
     })
-    .await
+    .await?;
+    if coverage != Coverage::Truncated {
+        filters::note_history_floor(app).await?;
+    }
+    Ok(())
 }

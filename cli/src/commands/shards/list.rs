@@ -7,7 +7,8 @@ use super::loads::LoadColumn;
 use crate::{
     app::App,
     failure::Failure,
-    listing,
+    filters,
+    listing::{self, Coverage},
     output::{Format, distribution},
     peers::Peers,
     values,
@@ -90,11 +91,16 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
             ..request.clone()
         })
     };
-    match args.summary {
-        true => summary(app, &client, list).await,
-        false if app.format() == Format::Wide => with_load(app, &client, &args.page, list).await,
-        false => listing::list(app, &args.page, list).await,
+    let coverage = match args.summary {
+        true => return summary(app, &client, list).await,
+        false if app.format() == Format::Wide => with_load(app, &client, &args.page, list).await?,
+        false => listing::list_with(app, &args.page, &[], list).await?,
+    };
+    if coverage == Coverage::Empty {
+        filters::note_case(app, "--zone", &request.zone)?;
+        filters::note_case(app, "--selector", &request.selector)?;
     }
+    Ok(())
 }
 
 async fn with_load<F>(
@@ -102,7 +108,7 @@ async fn with_load<F>(
     client: &Client,
     page: &listing::Page,
     list: impl Fn(u32, String) -> F,
-) -> Result<(), Failure>
+) -> Result<Coverage, Failure>
 where
     F: Future<Output = api_client::Result<Answer<ListShardsResponse>>>,
 {
@@ -115,14 +121,14 @@ where
             Ok(answer)
         }
     };
-    listing::list_with(app, page, &[("load", &|shard| column.cell(shard))], fetch).await?;
+    let coverage = listing::list_with(app, page, &[("load", &|shard| column.cell(shard))], fetch).await?;
     if let Some(error) = column.into_error() {
         app.remark(&format!(
             "note: cannot read the load from the leader: {}",
             error.detail()
         ));
     }
-    Ok(())
+    Ok(coverage)
 }
 
 async fn watch(app: &mut App<'_>, args: Args) -> Result<(), Failure> {

@@ -116,10 +116,18 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
             app.text(&moves::simulation(&answer, &weights, look))?;
         }
     }
+    let cut = answer
+        .truncated
+        .then_some("the list of changes is cut, but the totals count all of them");
     let Some(failed) = answer.guardrails.iter().find(|guardrail| !guardrail.passed) else {
+        if let Some(cut) = cut {
+            app.note(cut)?;
+        }
         return Ok(());
     };
-    let detail = format!("it would be refused: {}, limit {}", failed.measured, failed.limit);
+    let mut detail = format!("it would be refused: {}, limit {}", failed.measured, failed.limit);
+    // With -o json, standard error must stay one problem document.
+    detail.extend(cut.map(|cut| format!("; {cut}")));
     let code = failed.rule.as_str();
     let hint = match code {
         "moves_too_many" => "change less at once, or allow more: --max-moved, `mesh namespaces policy`",

@@ -56,9 +56,6 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
 
 /// Says what a watch names and the mesh does not have: it may wait for it to come, or be misspelt.
 pub(super) async fn absent(app: &mut App<'_>, request: &WatchShardsRequest) -> Result<(), Failure> {
-    if app.format().is_machine() {
-        return Ok(());
-    }
     let client = app.client()?;
     let mut missing = Vec::new();
     if !request.namespace.is_empty() {
@@ -76,7 +73,7 @@ pub(super) async fn absent(app: &mut App<'_>, request: &WatchShardsRequest) -> R
         }
     }
     for what in missing {
-        app.remark(&format!("note: there is no {what}; it is watched for"));
+        app.note(&format!("there is no {what}; it is watched for"))?;
     }
     Ok(())
 }

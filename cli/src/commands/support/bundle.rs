@@ -40,7 +40,7 @@ const NODE_WITHIN: Duration = Duration::from_secs(20);
 )]
 pub struct Args {
     /// The file to write; must not exist; `-` is standard output [default: meshkit-support-MESH-TIME.tar.gz]
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = crate::values::path())]
     out: Option<PathBuf>,
 }
 

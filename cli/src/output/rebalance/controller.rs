@@ -70,7 +70,7 @@ fn outliers(rebalancer: &Rebalancer, look: Look) -> String {
             yes_or_no(outlier.newcomer),
         ]
     });
-    let table = table::rows(&["peer", "of share", "since", "due", "newcomer"], rows, look.colour);
+    let table = table::rows(&["peer", "of share", "since", "due", "newcomer"], rows, look);
     match (rebalancer.outside_count as usize).saturating_sub(outliers.len()) {
         0 => table,
         more if hidden > 0 => format!("{table}and {more} more: -o wide shows {hidden} of them\n"),

@@ -57,7 +57,7 @@ fn rows(mut pairs: Vec<(&PeerLoad, &PeerLoad)>, look: Look) -> String {
     let hidden = cut(&mut pairs, look);
     pairs.sort_by_key(|&(before, _)| (Reverse(before.percent), &before.peer));
     let header = ["peer", "of share", "load", "share", "unit", "shards"];
-    let mut text = table::rows(&header, pairs.into_iter().map(row), look.colour);
+    let mut text = table::rows(&header, pairs.into_iter().map(row), look);
     if !hidden.is_empty() {
         let range = range(hidden.iter().flat_map(|&(before, after)| [before, after]));
         let range = range.map_or_else(String::new, |range| format!(" at {range}"));

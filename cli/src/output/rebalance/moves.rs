@@ -25,7 +25,7 @@ pub fn table(plan: &RebalancePlan, select: impl Fn(&Move) -> bool, look: Look) -
     moves.sort_by_key(|(number, _)| *number);
     let header = ["move", "shard", "from", "to", "load", "state", "why"];
     let rows = moves.into_iter().map(|(number, planned)| row(number, planned, look));
-    let mut text = table::rows(&header, rows, look.colour);
+    let mut text = table::rows(&header, rows, look);
     if !hidden.is_empty() {
         let mut states = BTreeMap::<State, usize>::new();
         for (_, planned) in &hidden {

@@ -1,5 +1,6 @@
 //! The findings of a failover's dry run.
 
+use api_input::milliseconds::respell;
 use proto::v1::{
     Preview,
     preview::{Check, check::Verdict},
@@ -19,7 +20,7 @@ pub fn findings(preview: &Preview, look: Look) -> String {
             Verdict::Failed => ("FAIL", style::RED),
             Verdict::NotMade | Verdict::Unspecified => ("skip", style::YELLOW),
         };
-        out.push_str(&line(label, paint, &clean(&describe(check))));
+        out.push_str(&line(label, paint, &clean(&respell(&describe(check)))));
     }
     if let Some(loss) = &preview.loss {
         out.push_str(&line("LOSS", style::RED, &clean(loss).replace(". ", ".\n      ")));

@@ -94,7 +94,7 @@ pub fn imported(result: &ImportTailResponse, dry_run: bool, look: Look) -> Strin
         text.push_str(&table::rows(
             &["revision", "action", "target", "result", "why"],
             rows,
-            look.colour,
+            look,
         ));
     }
     text

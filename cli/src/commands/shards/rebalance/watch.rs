@@ -48,6 +48,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         })
         .await;
     };
+    app.end_with_reader();
     let plan = super::fetch(&app.client()?, id).await?;
     let limit = args.watch.limit.unwrap_or(args.timeout);
     let last = follow::until_settled(app, plan, limit, print_version).await?;

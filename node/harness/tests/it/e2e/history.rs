@@ -202,6 +202,11 @@ fn everything_below_is_refused(mesh: &Mesh, floor: u64, audit: &Value, peers: &V
     // The settings as they were at the floor, although they changed last before it.
     at.call("RollbackConfig", json!({ "toRevision": floor, "dryRun": true }))
         .ok();
+    let listed = mesh.mesh(["audit", "list", "--action", "mesh.init"]).ok().unwrap();
+    assert!(
+        listed.stderr.contains(&format!("history begins at revision {floor}:")),
+        "{listed:?}"
+    );
     let refused = mesh.mesh(["config", "rollback", "2"]).expect_code(6).unwrap();
     assert!(
         refused.stderr.contains("compacted") && refused.stderr.contains(&floor.to_string()),

@@ -1,0 +1,86 @@
+//! Filters and saved output of `mesh` against a real node.
+
+use std::fs;
+
+use node_harness::{Mesh, Options};
+use serde_json::json;
+
+use super::{
+    shared::on_one_mesh,
+    wire::Wire,
+    world::{caller, register},
+};
+
+on_one_mesh! {
+    || Options { nodes: 1, ..Options::default() };
+    filters_match_bare_ids_and_any_case,
+    saved_yaml_is_applied_again_with_its_accents,
+    audit_export_verifies_after_an_editor_saved_it,
+    durations_in_refusals_are_readable,
+}
+
+fn run(mesh: &Mesh, line: &str) -> String {
+    mesh.mesh(line.split(' ')).ok().unwrap().stdout
+}
+
+fn filters_match_bare_ids_and_any_case(mesh: &Mesh) {
+    for id in ["edge-1", "edge-11", "edge-2"] {
+        register(mesh, id);
+    }
+    run(mesh, "peers drain edge-2 --yes --ticket OPS-7");
+    for (list, exact, typed) in [
+        ("audit", "--target peer/edge-1", "--target edge-1"),
+        ("audit", "--target peer/edge-1", "--target Peer/EDGE-1"),
+        ("audit", "--action peers.drain", "--action PEERS.DRAIN --ticket ops-7"),
+        ("operations", "--target peer/edge-2", "--target EDGE-2"),
+        ("peers", "--cluster dev-1", "--cluster DEV-1"),
+    ] {
+        let names = |filter| run(mesh, &format!("{list} list -o name {filter}"));
+        let expected = names(exact);
+        assert!(!expected.is_empty(), "{exact}");
+        assert_eq!(names(typed), expected, "{typed}");
+    }
+    for wire in [Wire::H2, Wire::Grpc] {
+        for (target, count) in [("EDGE-1", 1), ("cluster/edge-1", 0), ("edge", 0)] {
+            let filter = json!({ "target": target, "action": "Peers.Register" });
+            let page = caller(mesh, 1, wire, "observe").call("ListAuditRecords", filter).ok();
+            assert_eq!(page.json["items"].as_array().unwrap().len(), count, "{target}");
+        }
+    }
+    let empty = mesh.mesh(["peers", "list", "--cluster", "dev1"]).ok().unwrap();
+    assert!(empty.stderr.contains("there is no cluster `dev1`"), "{empty:?}");
+}
+
+fn saved_yaml_is_applied_again_with_its_accents(mesh: &Mesh) {
+    let file = mesh.scratch().join("cluster.yaml");
+    fs::write(
+        &file,
+        run(mesh, "clusters get dev-1 -o yaml").replace("operators", "Zoë Müller"),
+    )
+    .unwrap();
+    mesh.mesh(["clusters", "apply", "-f", file.to_str().unwrap(), "--reason", "équipe"])
+        .ok()
+        .unwrap();
+    assert!(run(mesh, "clusters get dev-1").contains("Zoë Müller"));
+    assert!(run(mesh, "audit list --action clusters.apply").contains("équipe"));
+}
+
+fn audit_export_verifies_after_an_editor_saved_it(mesh: &Mesh) {
+    let file = mesh.scratch().join("trail.jsonl");
+    let saved = format!("\u{feff}{}\n\n", run(mesh, "audit export -")).replace('\n', " \r\n");
+    fs::write(&file, saved).unwrap();
+    mesh.mesh(["audit", "verify", "--file", file.to_str().unwrap()])
+        .ok()
+        .unwrap();
+}
+
+fn durations_in_refusals_are_readable(mesh: &Mesh) {
+    let refused = mesh
+        .mesh(["config", "set", "policy.clock_offset=1h30m"])
+        .expect_code(2)
+        .unwrap();
+    assert!(
+        refused.stderr.contains("1 h 30 min") && refused.stderr.contains("10 min"),
+        "{refused:?}"
+    );
+}
