@@ -126,9 +126,8 @@ fn header_values(_: &Samples, rng: &mut Rng, bytes: &[u8]) {
     ]);
     let mut map = HeaderMap::new();
     map.insert(HeaderName::from_static(name), value);
-    headers::etag(&map, "if-match").ok();
-    headers::etag(&map, "if-none-match").ok();
-    headers::none_match(&map, "e626-4");
+    crate::wire::etags::EtagList::from_header(&map, &HeaderName::from_static(name)).ok();
+    crate::wire::etags::is_cached(&map, "e626-4");
     headers::timeout(&map).ok();
     headers::consistency(&map).ok();
     headers::forward(&map).ok();

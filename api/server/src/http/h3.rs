@@ -26,7 +26,7 @@ use raft::env::Standing;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use super::{CLOSE_WITHIN, FLUSH_WITHIN};
+use super::{CLOSE_WITHIN, FLUSH_WITHIN, date};
 use crate::{
     config::Config,
     limits::connection::{Connection, Verdict},
@@ -293,7 +293,12 @@ impl Requests {
         let body = Body::of_request(receive, request.headers());
         let request = request.map(|()| IncomingBody::from(body));
         let answered = tokio::select! {
-            response = self.pipeline.serve(&self.connection, request) => answer(send, response, &mut stopped).await,
+            mut response = self.pipeline.serve(&self.connection, request) => {
+                if let Some(date) = date::header_value(self.pipeline.core.clock.wall_ms()) {
+                    response.headers_mut().insert(header::DATE, date);
+                }
+                answer(send, response, &mut stopped).await
+            }
             // Nobody waits for the answer any more: whatever is made of it goes with this.
             () = &mut stopped => return,
         };

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use http::HeaderMap;
-use proto::methods::HttpVerb;
+use proto::{codes::Code, methods::HttpVerb};
 use statemachine::{Command, Conditions, Etag, Idempotency, MeshState, Origin, Rejection, Request};
 
 use super::options::{Mutation, Options};
@@ -28,7 +28,7 @@ impl Core {
         message: &mut impl Mutation,
     ) -> Result<MutationContext, Error> {
         let options = message.take_options().merge(headers)?;
-        let mut conditions = options.conditions(headers)?;
+        let mut conditions = options.conditions();
         let creates = call.method.http.verb == HttpVerb::Put && conditions.if_match.is_none();
         let lacks_etag = creates && !conditions.if_absent;
         conditions.if_absent |= creates;
@@ -65,12 +65,57 @@ impl MutationContext {
         self.options.check_confirmation(target, required)
     }
 
-    pub(crate) fn request(&self, command: Command) -> Request {
+    /// Returns true if the conditions for apply depend on the target's current ETag.
+    pub(super) fn has_etag_list(&self) -> bool {
+        self.options.if_match.has_several() || self.options.excludes_etags()
+    }
+
+    /// Builds the request for apply. If it has a list of ETags, `mesh` must come from a linearizable read.
+    pub(crate) fn request(&self, command: Command, mesh: &MeshState) -> Request {
+        let target = self.has_etag_list().then(|| command.handler().target()).flatten();
+        let current = target.and_then(|(kind, id)| Some(mesh.meta(kind, &id)?.etag()));
         Request {
             origin: self.origin.clone(),
-            conditions: self.conditions.clone(),
+            conditions: self.conditions_for(current),
             command,
         }
+    }
+
+    /// Reduces lists of ETags to the single ETag that apply compares, so that a concurrent change fails the condition.
+    ///
+    /// A condition that is already false also goes to apply, which recognises a retry before it checks conditions.
+    fn conditions_for(&self, current: Option<Etag>) -> Conditions {
+        let (options, mut conditions) = (&self.options, self.conditions.clone());
+        let Some(current) = current.map(|etag| etag.to_string()) else {
+            conditions.if_absent |= options.excludes_etags();
+            return conditions;
+        };
+        let accepts_any = options.if_match.is_empty() || options.if_match.is_wildcard();
+        if options.if_none_match.contains_weakly(&current) {
+            conditions.if_match = Some(format!("other than {current}"));
+        } else if options.if_match.contains(&current) || (accepts_any && options.excludes_etags()) {
+            conditions.if_match = Some(current);
+        }
+        conditions
+    }
+
+    /// Rewords an `etag_mismatch` whose cause is not a change of the record.
+    pub(super) fn explain_mismatch(&self, error: Error) -> Error {
+        let (options, current) = (&self.options, &error.problem().current_etag);
+        let (detail, hint) = if options.if_none_match.contains_weakly(current) {
+            (
+                format!("the record's ETag is {current}, which `If-None-Match` excludes"),
+                "to change the record as it is now, send its ETag in `If-Match` instead",
+            )
+        } else if options.if_match.contains_weakly(current) && !options.if_match.contains(current) {
+            (
+                format!("the record's ETag is {current}, but a weak ETag never satisfies `If-Match`"),
+                "send the ETag without `W/`, which a proxy may have added",
+            )
+        } else {
+            return error;
+        };
+        error.with(|problem| problem.detail = detail).hint(hint)
     }
 
     /// Checks limits and conditions of a mutation that apply does not check first. `current` is the target's ETag.
@@ -92,7 +137,7 @@ impl MutationContext {
             if_match,
             if_absent,
             if_revision,
-        } = &self.conditions;
+        } = &self.conditions_for(current);
         if *if_absent {
             return Err(Error::invalid("if-none-match", "this request creates no record"));
         }
@@ -101,12 +146,9 @@ impl MutationContext {
             .as_ref()
             .filter(|given| **given != current_etag && *given != "*")
         {
-            let error = Error::new(
-                proto::codes::Code::EtagMismatch,
-                "the cluster's descriptor has another ETag",
-            );
+            let error = Error::new(Code::EtagMismatch, "the cluster's descriptor has another ETag");
             let error = error.measured(&current_etag, given).hint("read the descriptor again");
-            return Err(error.with(|problem| problem.current_etag = current_etag));
+            return Err(self.explain_mismatch(error.with(|problem| problem.current_etag = current_etag)));
         }
         let current = mesh.position().revision;
         match *if_revision {

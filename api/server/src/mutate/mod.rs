@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use http::{HeaderMap, HeaderValue};
 use proto::{codes::Code, names, v1};
-use raft::Committed;
+use raft::{Committed, Consistency};
 use statemachine::{
     Answer, ApprovalId, Command, Event, OperationId, Outcome, PlanId, Position, Record, Recorded, Request, Revision,
     Stamp, State,
@@ -171,13 +171,17 @@ impl Core {
         let severe = SEVERE.contains(&command.handler().action());
         options.check_confirmation(&confirms, severe)?;
         let confirms = if severe { confirms } else { String::new() };
-        let request = context.request(command);
+        if context.has_etag_list() {
+            self.handle.read(Consistency::Linearizable, call.deadline).await?;
+        }
+        let request = context.request(command, &self.handle.view().state().mesh);
         let answered = match options.dry_run {
             true => self.preview(call, request, &named, &confirms).await,
             false => self.commit(call, request, &named).await,
         };
         answered.map_err(|error| match error.code() {
             Code::AlreadyExists if context.lacks_etag => error.if_match_required(),
+            Code::EtagMismatch => context.explain_mismatch(error),
             _ => error.of_change(context.is_repeatable()),
         })
     }

@@ -9,7 +9,7 @@ use statemachine::Role;
 use tokio::time::{Instant, timeout_at};
 use tonic::body::Body;
 
-use super::{Pipeline, RequestResources, deadlines};
+use super::{Pipeline, RequestResources, deadlines, health_watch};
 use crate::{
     Error,
     auth::Principal,
@@ -20,9 +20,9 @@ use crate::{
 };
 
 /// Time limit of an anonymous health check, which must not keep a permit from other clients.
-const ANONYMOUS_WITHIN: Duration = Duration::from_secs(2);
+pub(super) const ANONYMOUS_WITHIN: Duration = Duration::from_secs(2);
 /// Body limit of an anonymous health check.
-const ANONYMOUS_BYTES_MAX: usize = 1024;
+pub(super) const ANONYMOUS_BYTES_MAX: usize = 1024;
 
 /// An endpoint outside the contract.
 #[derive(Clone, Copy)]
@@ -33,11 +33,11 @@ pub(super) enum Builtin {
 }
 
 impl Builtin {
-    /// Returns true if the request needs no credential. The health stream needs one.
+    /// Returns true if the request needs no credential. A health watch needs one if it is over its connection's quota.
     pub(super) fn allows_anonymous(self, head: &Head) -> bool {
         match self {
             Self::Page(page) => matches!(page, SystemPage::Live | SystemPage::Ready | SystemPage::OpenApi),
-            Self::Grpc(service) => service == ServiceId::Health && !head.uri.path().ends_with("/Watch"),
+            Self::Grpc(service) => service == ServiceId::Health && head.uri.path() != health_watch::PATH,
         }
     }
 }

@@ -13,11 +13,13 @@ const STREAM_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// When a stream is over at the latest, by the caller's own word or ours; none for an answer that is no stream.
 pub(super) fn of_stream(head: &Head, method: &Method) -> Result<Option<Instant>, Error> {
-    if !method.form.is_stream() {
-        return Ok(None);
-    }
+    method.form.is_stream().then(|| stream_end(head)).transpose()
+}
+
+/// Returns the deadline of a stream: the client's timeout, capped at [`STREAM_MAX`].
+pub(super) fn stream_end(head: &Head) -> Result<Instant, Error> {
     let within = headers::timeout(&head.headers)?.unwrap_or(STREAM_MAX).min(STREAM_MAX);
-    Ok(Some(Instant::now() + within))
+    Ok(Instant::now() + within)
 }
 
 /// When the caller stops waiting: by its own word, or ours.

@@ -2,6 +2,7 @@
 //! A request changes nothing until it has passed all of them.
 
 mod access_log;
+mod auth_failures;
 mod authenticate;
 mod authorize;
 mod builtin;
@@ -9,12 +10,14 @@ mod context;
 mod deadlines;
 mod dispatch;
 mod forwarder;
+mod health_watch;
 mod link;
 mod regions;
 mod route;
 mod target;
 
 use std::{
+    net::SocketAddr,
     panic::AssertUnwindSafe,
     sync::{
         Arc,
@@ -45,13 +48,15 @@ use self::{
 };
 use crate::{
     Error,
+    auth::session::Secret,
     core::Core,
     limits::{
+        auth_throttle::AuthThrottle,
         connection::Connection,
         permits::{Permit, Quota},
         rate::RateLimiter,
     },
-    rest::{openapi, router::Router},
+    rest::{self, openapi, router::Router},
     services::grpc::{self, Services},
     telemetry::{
         metrics::{DowngradeLabels, GaugeGuard},
@@ -72,10 +77,13 @@ pub(crate) struct Pipeline {
     pub(crate) core: Arc<Core>,
     router: Router,
     rate_limiter: RateLimiter,
+    auth_throttle: AuthThrottle,
     forwarder: Forwarder,
     clusters: ClusterForwarder,
     /// Calls in flight on the link, by sending cluster.
     link_calls: Arc<Quota<ClusterId>>,
+    /// Anonymous health watches, by the client's end of the connection.
+    health_watches: Arc<Quota<SocketAddr>>,
     services: Services,
     watches: Arc<watch::Hub>,
     openapi: Bytes,
@@ -90,6 +98,8 @@ struct RequestResources {
     /// None once a stage has taken the body.
     body: Option<IncomingBody>,
     permit: Option<Permit>,
+    /// True for an open health watch, which does not count as a request in flight.
+    is_health_watch: bool,
 }
 
 impl RequestResources {
@@ -115,9 +125,11 @@ impl Pipeline {
         Ok(Self {
             router: Router::new(),
             rate_limiter: RateLimiter::new(&core.config.limits),
+            auth_throttle: AuthThrottle::new(&core.config.limits),
             forwarder: forwarder(connect_within),
             clusters: ClusterForwarder::new(forwarder(connect_within.min(regions::CONNECT_WITHIN))),
             link_calls: Quota::new(link::CALLS_PER_CLUSTER_MAX),
+            health_watches: Quota::new(health_watch::PER_CONNECTION_MAX),
             services: Services::new(Arc::clone(&core))?,
             watches,
             openapi: Bytes::from(openapi::document().to_string()),
@@ -142,8 +154,10 @@ impl Pipeline {
         let mut resources = RequestResources {
             body: Some(body),
             permit: None,
+            is_health_watch: false,
         };
         let bodiless = head.method == http::Method::HEAD;
+        let is_session_read = is_session_read(&head);
         let request_id = exchange.request_id.clone();
         // The span has error level so that log lines of every level carry the request id.
         let span = tracing::error_span!("request", request_id = %request_id);
@@ -172,10 +186,7 @@ impl Pipeline {
                     self.drain(body, &mut resources.permit).await;
                 }
                 let path = path.as_ref().map_or("/", |path| path.as_str());
-                match exchange.api {
-                    ApiKind::Grpc => grpc::refusal(error, &exchange.request_id),
-                    ApiKind::Rest => error.into_response(&exchange.request_id, path),
-                }
+                refusal(error, &exchange, path, is_session_read)
             }
         };
         if bodiless {
@@ -185,7 +196,7 @@ impl Pipeline {
         exchange.finish(&response, &self.core.metrics);
         let held = RequestGuards {
             busy,
-            _counted: (!exchange.watches(&response)).then_some(counted),
+            _counted: (!exchange.watches(&response) && !resources.is_health_watch).then_some(counted),
             _permit: resources.permit,
         };
         let panics = self.core.metrics.panics.clone();
@@ -223,6 +234,11 @@ impl Pipeline {
         }
         let target = self.resolve(exchange, &head)?;
         self.check_content_length(&head)?;
+        if head.uri.path() == health_watch::PATH
+            && let Some(permit) = self.health_watches.take(connection.info.peer)
+        {
+            return self.open_health_watch(permit, head, resources).await;
+        }
         if let RequestTarget::Builtin(builtin) = target
             && builtin.allows_anonymous(&head)
         {
@@ -230,7 +246,7 @@ impl Pipeline {
             return self.serve_anonymous(builtin, head, resources).await;
         }
 
-        let caller = self.authenticate(exchange, &connection.info, &mut head).await?;
+        let caller = self.authenticate_or_audit(exchange, connection, &mut head).await?;
         exchange.principal = Some(Arc::clone(&caller.principal));
         connection.authenticated();
 
@@ -324,6 +340,23 @@ impl Pipeline {
 
     fn drain_within(&self) -> Duration {
         Duration::from_millis(self.core.config.deadlines.drain_ms)
+    }
+}
+
+/// Returns true for a GET whose credential is a session cookie. During an outage, the node may be unable to verify it.
+fn is_session_read(head: &Head) -> bool {
+    head.method == http::Method::GET
+        && !head.headers.contains_key(header::AUTHORIZATION)
+        && matches!(Secret::of(&head.headers), Ok(Some(_)))
+}
+
+/// Returns the response for a refused request, in the form that its client can act on.
+fn refusal(error: Error, exchange: &Exchange, path: &str, is_session_read: bool) -> Response<Body> {
+    let is_event_source = is_session_read && exchange.method.is_some_and(|method| method.form == Form::Events);
+    match exchange.api {
+        ApiKind::Grpc => grpc::refusal(error, &exchange.request_id),
+        ApiKind::Rest if is_event_source && error.is_retryable() => rest::retry_stream(&error, &exchange.request_id),
+        ApiKind::Rest => error.into_response(&exchange.request_id, path),
     }
 }
 

@@ -37,7 +37,7 @@ impl Pipeline {
         let path = head.uri.path();
         if exchange.api == ApiKind::Grpc {
             let service = ServiceId::of(path).ok_or_else(grpc::unimplemented)?;
-            if let ServiceId::Health | ServiceId::Reflection = service {
+            if let ServiceId::Health | ServiceId::Reflection | ServiceId::AlphaReflection = service {
                 exchange.other = if service == ServiceId::Health {
                     "health"
                 } else {
@@ -52,7 +52,7 @@ impl Pipeline {
         if let Some(page) = SystemPage::of(path) {
             exchange.other = page.as_str();
             if head.method != http::Method::GET && head.method != http::Method::HEAD {
-                return Err(rest::other_verb(&["GET"]));
+                return Err(rest::other_verb(&["GET", "HEAD"]));
             }
             return Ok(RequestTarget::Builtin(Builtin::Page(page)));
         }

@@ -16,12 +16,7 @@ use super::wire_json;
 use crate::{
     Error,
     mutate::preview,
-    wire::{
-        body::full,
-        encoded::EncodedResponse,
-        framing,
-        headers::{self, SkipNotModified},
-    },
+    wire::{body::full, encoded::EncodedResponse, etags, framing, headers::SkipNotModified},
 };
 
 /// The parts of a request that affect its REST response.
@@ -61,7 +56,7 @@ pub(crate) async fn answer(
         && head.extensions.get::<SkipNotModified>().is_none()
         && etag
             .as_ref()
-            .is_some_and(|etag| headers::none_match(&asked.if_none_match, etag));
+            .is_some_and(|etag| etags::is_cached(&asked.if_none_match, etag));
     let mut response = if unchanged {
         let mut response = Response::new(Body::empty());
         *response.status_mut() = StatusCode::NOT_MODIFIED;

@@ -1,13 +1,14 @@
 //! Streams of messages as server-sent events (<https://html.spec.whatwg.org/multipage/server-sent-events.html>).
 
 use bytes::Bytes;
-use http::{HeaderValue, header, request::Parts as Head};
+use http::{HeaderValue, Response, header, request::Parts as Head};
 use prost::Message as _;
 use prost_reflect::{DynamicMessage, MessageDescriptor};
 use proto::{codes::Code, json};
+use tonic::body::Body;
 
 use super::wire_json;
-use crate::Error;
+use crate::{Error, error::CODE, wire::body::full};
 
 /// What an event stream is.
 pub(crate) const EVENT_STREAM: HeaderValue = HeaderValue::from_static("text/event-stream");
@@ -88,6 +89,19 @@ pub(crate) fn error(error: &Error, request_id: &str) -> Bytes {
         format!("id: {token}\n")
     };
     Bytes::from(format!("event: error\n{id}data: {}\n\n", error.document(request_id)))
+}
+
+/// Returns a retryable refusal as a stream of one error event. `EventSource` never reconnects after a status other than 200.
+pub(crate) fn retry_stream(refusal: &Error, request_id: &str) -> Response<Body> {
+    let mut response = Response::new(full([RETRY.as_bytes(), &error(refusal, request_id)].concat()));
+    let headers = response.headers_mut();
+    headers.insert(header::CONTENT_TYPE, EVENT_STREAM);
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    // Metrics and the access log recognise a refusal by this header.
+    if let Ok(code) = HeaderValue::from_str(refusal.name()) {
+        headers.insert(CODE, code);
+    }
+    response
 }
 
 /// Refuses to send events to who says that they take something else.

@@ -12,7 +12,7 @@ mod wire_json;
 pub(crate) use self::{
     answer::{ResponseOptions, answer},
     download::download,
-    events::{EVENT_STREAM, RETRY, check_accepts_events, error as error_event, event},
+    events::{EVENT_STREAM, RETRY, check_accepts_events, error as error_event, event, retry_stream},
     request::{
         check_content_type, grpc_request, id_in, is_dry_run, is_repeatable, kind_of, other_verb, request_message,
     },

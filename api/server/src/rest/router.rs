@@ -62,6 +62,7 @@ impl Router {
                 return RouteMatch::Method(method, variables);
             }
             allowed.push(method.http.verb.as_str());
+            allowed.extend((method.http.verb == HttpVerb::Get).then_some("HEAD"));
         }
         if allowed.is_empty() {
             RouteMatch::Nothing
@@ -159,7 +160,7 @@ mod tests {
 
     #[test]
     fn other_verbs_are_told_and_other_paths_are_not() {
-        assert_eq!(name(Verb::PUT, "/meshkit/peers"), "GET,POST");
+        assert_eq!(name(Verb::PUT, "/meshkit/peers"), "GET,HEAD,POST");
         assert_eq!(name(Verb::GET, "/meshkit/peers/p1:drain"), "POST");
         for nothing in [
             "/",

@@ -112,7 +112,8 @@ impl Api {
     }
 
     fn would_reject(&self, context: &MutationContext, view: &View, command: Command) -> bool {
-        let proposal = context.request(command).stamp(self.core.stamp(view.state()));
+        let request = context.request(command, &view.state().mesh);
+        let proposal = request.stamp(self.core.stamp(view.state()));
         let answer = statemachine::dry_run(view.state(), &proposal);
         matches!(answer, Answer::Recorded(recorded) if matches!(recorded.unit.outcome, Outcome::Rejected(_)))
     }

@@ -50,6 +50,8 @@ pub(crate) enum ServiceId {
     Watch,
     Health,
     Reflection,
+    /// Reflection under its older name, `v1alpha`, which many tools still use.
+    AlphaReflection,
 }
 
 impl ServiceId {
@@ -75,6 +77,7 @@ impl ServiceId {
             v1::watch_service_server::SERVICE_NAME => Some(Self::Watch),
             "grpc.health.v1.Health" => Some(Self::Health),
             "grpc.reflection.v1.ServerReflection" => Some(Self::Reflection),
+            "grpc.reflection.v1alpha.ServerReflection" => Some(Self::AlphaReflection),
             _ => None,
         }
     }
@@ -100,17 +103,18 @@ pub(crate) struct Services {
     auth: AuthServiceServer<services::Api>,
     health: HealthServer<services::Api>,
     reflection: BoxCloneSyncService<Request<RequestBody>, Response<Body>, Infallible>,
+    alpha_reflection: BoxCloneSyncService<Request<RequestBody>, Response<Body>, Infallible>,
 }
 
 impl Services {
     pub(crate) fn new(core: Arc<Core>) -> Result<Self, tonic_reflection::server::Error> {
         let limit = core.config.limits.body_bytes_max;
         let api = Arc::new(services::Api::new(core));
-        let reflection = tonic_reflection::server::Builder::configure()
-            .register_encoded_file_descriptor_set(proto::DESCRIPTORS)
-            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
-            .build_v1()?
-            .max_decoding_message_size(limit);
+        let reflection = || {
+            tonic_reflection::server::Builder::configure()
+                .register_encoded_file_descriptor_set(proto::DESCRIPTORS)
+                .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+        };
         Ok(Self {
             peers: PeerServiceServer::from_arc(Arc::clone(&api)).max_decoding_message_size(limit),
             operations: OperationServiceServer::from_arc(Arc::clone(&api)).max_decoding_message_size(limit),
@@ -128,7 +132,8 @@ impl Services {
             backup: BackupServiceServer::from_arc(Arc::clone(&api)).max_decoding_message_size(limit),
             auth: AuthServiceServer::from_arc(Arc::clone(&api)).max_decoding_message_size(limit),
             health: HealthServer::from_arc(api).max_decoding_message_size(limit),
-            reflection: BoxCloneSyncService::new(reflection),
+            reflection: BoxCloneSyncService::new(reflection().build_v1()?.max_decoding_message_size(limit)),
+            alpha_reflection: BoxCloneSyncService::new(reflection().build_v1alpha()?.max_decoding_message_size(limit)),
         })
     }
 
@@ -154,6 +159,7 @@ impl Services {
             ServiceId::Watch => Ok(refusal(unimplemented(), "")),
             ServiceId::Health => self.health.clone().call(request).await,
             ServiceId::Reflection => self.reflection.clone().call(request).await,
+            ServiceId::AlphaReflection => self.alpha_reflection.clone().call(request).await,
         };
         match answer {
             Ok(response) => encoded::in_place(response),

@@ -1,16 +1,20 @@
 //! `grpc.health.v1`: serving means that there is a leader and this node has a state to show. Anonymous, and says no
 //! more than that.
 
-use std::{pin::Pin, sync::Arc};
+use std::{pin::Pin, sync::Arc, time::Duration};
 
-use futures::{Stream, stream};
+use futures::{Stream, StreamExt as _, stream};
+use proto::codes::Code;
 use tonic::{Request, Response, Status};
 use tonic_health::pb::{
     HealthCheckRequest, HealthCheckResponse, health_check_response::ServingStatus, health_server::Health,
 };
 
 use super::Api;
-use crate::core::Core;
+use crate::{Error, core::Core};
+
+/// Time between two checks of a watch. Readiness also changes without an event, such as when a leader is cut off.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 fn serving(core: &Core) -> ServingStatus {
     if core.unready().is_none() {
@@ -41,24 +45,32 @@ impl Health for Api {
     async fn watch(&self, request: Request<HealthCheckRequest>) -> Result<Response<Self::WatchStream>, Status> {
         let known = known(&request.get_ref().service);
         let core = Arc::clone(&self.core);
-        let status = core.status.clone();
-        let answers = stream::unfold((core, status, None), move |(core, mut status, told)| async move {
-            loop {
-                let now = if known {
-                    serving(&core)
-                } else {
-                    ServingStatus::ServiceUnknown
-                };
-                if told != Some(now) {
-                    let answer = HealthCheckResponse { status: now.into() };
-                    return Some((Ok(answer), (core, status, Some(now))));
-                }
-                tokio::select! {
-                    changed = status.changed() => changed.ok()?,
-                    () = core.stop.cancelled() => return None,
-                }
-            }
+        let changes = stream::unfold((core, None), move |(core, sent)| async move {
+            let status = next_status(&core, known, sent).await?;
+            Some((Ok(HealthCheckResponse { status: status.into() }), (core, Some(status))))
         });
-        Ok(Response::new(Box::pin(answers)))
+        let end = stream::once(async {
+            let error = Error::new(Code::Unavailable, "this node is stopping").hint("try another node");
+            Err(error.into_status(""))
+        });
+        Ok(Response::new(Box::pin(changes.chain(end))))
+    }
+}
+
+/// Waits for a status other than `sent`. Returns `None` once the node is stopping and its last status was sent.
+async fn next_status(core: &Core, is_known: bool, sent: Option<ServingStatus>) -> Option<ServingStatus> {
+    loop {
+        let is_stopping = core.stop.is_cancelled();
+        let status = match is_known {
+            true => serving(core),
+            false => ServingStatus::ServiceUnknown,
+        };
+        if sent != Some(status) {
+            return Some(status);
+        }
+        if is_stopping {
+            return None;
+        }
+        core.stop.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await;
     }
 }

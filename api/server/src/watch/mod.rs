@@ -6,9 +6,11 @@
 
 mod contact;
 mod endpoints;
+mod existence;
 mod feed;
 mod frames;
 mod hub;
+mod peer_scope;
 mod replay;
 mod request;
 mod snapshot;
@@ -26,12 +28,13 @@ use statemachine::{MeshState, Position, Revision, TimelineId};
 use tokio::time::{Instant, timeout_at};
 use tonic::body::Body;
 
-pub(crate) use self::{frames::Wire, hub::Hub};
 use self::{
+    existence::RequiredRecords,
     snapshot::Snapshot,
     subject::{Subject, WatchOptions},
     watcher::{Subscriber, WatchStart, Watcher},
 };
+pub(crate) use self::{frames::Wire, hub::Hub};
 use crate::{
     Error,
     auth::Proof,
@@ -80,9 +83,11 @@ pub(crate) async fn open(core: &Arc<Core>, hub: &Arc<Hub>, request: WatchRequest
     let method = call.method;
     let level = core.handle.view().state().mesh.feature_level();
     let (subject, asked) = Subject::read(method, message, level)?;
+    let subject = peer_scope::confine(core, &call, subject, message)?;
     let interval = interval(&asked)?;
-    let permit = core.permits.watch(&call.principal.subject)?;
-    let (at, snapshot) = start(core, &subject, &asked, (headers, wire), &call).await?;
+    let permit = core.permits.watch(call.principal.as_ref().into())?;
+    let required = RequiredRecords::of(method, message, wire)?;
+    let (at, snapshot) = start(core, &subject, &asked, &required, (headers, wire), &call).await?;
     hub.wait_until_current(core).await;
     let begun = begun(core, &call, headers, interval);
     let token = match snapshot {
@@ -126,6 +131,7 @@ async fn start(
     core: &Core,
     subject: &Subject,
     asked: &WatchOptions,
+    required: &RequiredRecords,
     (headers, wire): (&HeaderMap, Wire),
     call: &Call,
 ) -> Result<(Position, Option<Snapshot>), Error> {
@@ -143,6 +149,7 @@ async fn start(
             core.wait_until_active(call.deadline).await?;
         }
         let view = core.read(consistency, call.deadline).await?;
+        required.check(core, &view, consistency, call.deadline).await?;
         return Ok(without_token(subject, asked, &view));
     }
     let Cursor { position, last } = Cursor::decode_as("token", token, core.mesh(), subject.filter)?;

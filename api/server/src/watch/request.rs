@@ -40,6 +40,9 @@ pub(super) fn all(request: v1::WatchRequest, level: u32) -> ParsedRequest {
         selector,
         id,
     } = request;
+    for kind in &mut kinds {
+        *kind = kind.trim().to_ascii_lowercase();
+    }
     kinds.sort_unstable();
     kinds.dedup();
     let mut wanted = Vec::new();
@@ -178,6 +181,7 @@ pub(super) fn shards(request: v1::WatchShardsRequest) -> ParsedRequest {
         peer,
         shard,
         follow_endpoints,
+        allow_missing: _,
     } = request;
     let filters = Filters {
         shards: filter::Shards::new(&namespace, &owner, status, &peer, shard)?,

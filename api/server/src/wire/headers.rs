@@ -183,27 +183,6 @@ pub(crate) fn routing(headers: &HeaderMap) -> Result<Option<u64>, Error> {
     version.map_err(|_| Error::invalid(ROUTING, "expected the version of a routing table, or 0"))
 }
 
-/// The one ETag of an `If-Match` or `If-None-Match`, without quotes, or `*`.
-///
-/// # Errors
-/// `invalid_argument`: a list, or not of the form `"etag"`. A weak ETag never matches, and is refused as such.
-pub(crate) fn etag<'a>(headers: &'a HeaderMap, name: &'static str) -> Result<Option<&'a str>, Error> {
-    let Some(value) = text(headers, name)? else {
-        return Ok(None);
-    };
-    let bare = match value.strip_prefix('"') {
-        Some(rest) => rest.strip_suffix('"').filter(|bare| *bare != "*"),
-        None => Some(value),
-    };
-    match bare {
-        Some(bare) if !bare.is_empty() && !bare.contains(['"', ',', ' ']) && !bare.starts_with("W/") => Ok(Some(bare)),
-        _ => Err(Error::invalid(
-            name,
-            format!("`{name}` takes one strong ETag in quotes, or `*`"),
-        )),
-    }
-}
-
 /// How long the caller waits, by `grpc-timeout` or `Mesh-Timeout`.
 ///
 /// # Errors
@@ -215,15 +194,8 @@ pub(crate) fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, Error> {
             .map(Some)
             .ok_or_else(|| Error::invalid("grpc-timeout", "not of the form that gRPC defines"));
     }
-    match text(headers, TIMEOUT)? {
-        None => Ok(None),
-        Some(value) => {
-            let parsed = duration(value);
-            parsed
-                .map(Some)
-                .ok_or_else(|| Error::invalid(TIMEOUT, "expected a duration such as `500ms` or `2s`"))
-        }
-    }
+    let timeout = text(headers, TIMEOUT)?.map(api_input::duration::parse).transpose();
+    timeout.map_err(|_| Error::invalid(TIMEOUT, "expected a duration such as `500ms`, `2.5s` or `1m30s`"))
 }
 
 /// Up to eight digits and a unit (<https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md>).
@@ -240,17 +212,6 @@ fn grpc_timeout(text: &str) -> Option<Duration> {
         "m" => Some(Duration::from_millis(count)),
         "u" => Some(Duration::from_micros(count)),
         "n" => Some(Duration::from_nanos(count)),
-        _ => None,
-    }
-}
-
-/// Whole seconds or milliseconds: `2s`, `500ms`.
-fn duration(text: &str) -> Option<Duration> {
-    let (digits, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit())?);
-    let count: u32 = digits.parse().ok()?;
-    match unit {
-        "s" => Some(Duration::from_secs(count.into())),
-        "ms" => Some(Duration::from_millis(count.into())),
         _ => None,
     }
 }
@@ -304,19 +265,6 @@ pub(crate) fn milliseconds(duration: Duration) -> HeaderValue {
 /// Response extension that rules out `304 Not Modified`: the content may differ although the ETag is unchanged.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SkipNotModified;
-
-/// Whether `If-None-Match` names an ETag: then a read need not be answered in full.
-pub(crate) fn none_match(headers: &HeaderMap, current: &str) -> bool {
-    let given = headers
-        .get_all(header::IF_NONE_MATCH)
-        .iter()
-        .filter_map(|value| value.to_str().ok());
-    given.flat_map(|value| value.split(',')).any(|tag| {
-        let tag = tag.trim();
-        let bare = tag.strip_prefix("W/").unwrap_or(tag).trim_matches('"');
-        tag == "*" || bare == current
-    })
-}
 
 /// Puts a record's ETag into gRPC metadata, bare as `if-match` takes it there. REST quotes it.
 pub(crate) fn put_etag(headers: &mut HeaderMap, etag: statemachine::Etag) {
@@ -407,24 +355,16 @@ mod tests {
             ("2s", Some(2_000)),
             ("500ms", Some(500)),
             ("5", None),
-            ("1.5s", None),
+            ("1.5s", Some(1_500)),
+            ("1m30s", Some(90_000)),
+            ("0s", Some(0)),
+            ("4294967295s", Some(4_294_967_295_000)),
+            ("-1s", None),
             ("s", None),
         ] {
-            assert_eq!(duration(text).map(|d| d.as_millis() as u64), expected, "{text}");
+            let parsed = timeout(&headers(&[(TIMEOUT, text)])).ok().flatten();
+            assert_eq!(parsed.map(|d| d.as_millis() as u64), expected, "{text}");
         }
-    }
-
-    #[test]
-    fn etags_come_quoted_or_bare() {
-        let one = |value: &str| etag(&headers(&[("if-match", value)]), "if-match").map(|e| e.map(str::to_owned));
-        assert_eq!(one("\"a-1\"").unwrap().as_deref(), Some("a-1"));
-        assert_eq!(one("a-1").unwrap().as_deref(), Some("a-1"));
-        assert_eq!(one("*").unwrap().as_deref(), Some("*"));
-        for bad in ["\"a\", \"b\"", "\"*\"", "W/\"a\"", "\"a", "\"\"", ""] {
-            assert!(one(bad).is_err(), "{bad}");
-        }
-        assert!(none_match(&headers(&[("if-none-match", "W/\"x\", \"a\"")]), "a"));
-        assert!(!none_match(&headers(&[("if-none-match", "\"b\"")]), "a"));
     }
 
     #[test]

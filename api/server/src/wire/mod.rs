@@ -5,6 +5,7 @@ pub(crate) mod control;
 pub(crate) mod convert;
 pub(crate) mod critical;
 pub(crate) mod encoded;
+pub(crate) mod etags;
 pub(crate) mod framing;
 pub mod headers;
 pub mod join_token;

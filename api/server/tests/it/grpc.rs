@@ -372,7 +372,6 @@ async fn health_and_reflection() {
         ServingStatus::Serving
     );
     assert_eq!(health.check(check("x")).await.unwrap_err().code(), Grpc::NotFound);
-    assert_eq!(health.watch(check("")).await.unwrap_err().code(), Grpc::Unauthenticated);
     let mut watch = health.watch(world.grpc(READ, check(""))).await.unwrap().into_inner();
     assert_eq!(watch.message().await.unwrap().unwrap().status(), ServingStatus::Serving);
 

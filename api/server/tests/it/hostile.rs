@@ -92,7 +92,9 @@ async fn paths_queries_and_verbs() {
     }
     let put = world.call(OPERATE, "PUT", "/meshkit/peers/p1", Some(json!({}))).await;
     put.refused(405, "method_not_allowed");
-    assert_eq!(put.header("allow"), "GET, PATCH, DELETE");
+    assert_eq!(put.header("allow"), "GET, HEAD, PATCH, DELETE");
+    let probe = world.call(READ, "POST", "/livez", None).await;
+    assert_eq!(probe.header("allow"), "GET, HEAD");
     for query in [
         "limit=-1",
         "limit=1001",

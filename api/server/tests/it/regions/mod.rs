@@ -27,7 +27,7 @@ fn soon() -> Instant {
 }
 
 /// Returns an active and a seeded passive cluster with these numbers of nodes.
-async fn pair(active: u64, passive: u64) -> (World, World) {
+pub async fn pair(active: u64, passive: u64) -> (World, World) {
     let a = World::new(active, Default::default()).await;
     let b = a.second_region(passive).await;
     enroll(&a).await;

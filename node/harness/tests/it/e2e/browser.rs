@@ -113,7 +113,7 @@ fn an_event_source_finds_its_way_back() {
             register(&mesh, ids.last().unwrap());
         }
         mesh.restart(node).unwrap();
-        page.until("way back", |event| event["kind"] == "open");
+        page.until("way back", |event| event["kind"] == "begun");
     }
     let units: Vec<&Value> = page.seen.iter().filter(|event| event["kind"] == "unit").collect();
     let told: Vec<&str> = units
@@ -135,10 +135,10 @@ fn an_event_source_finds_its_way_back() {
             .all(|unit| unit["id"] == unit["data"]["token"] && unit["id"] != "")
     );
     let count = |kind: &str| page.seen.iter().filter(|event| event["kind"] == kind).count();
-    let counts: BTreeMap<_, _> = ["snapshot", "open"].map(|kind| (kind, count(kind))).into();
+    let counts: BTreeMap<_, _> = ["snapshot", "begun"].map(|kind| (kind, count(kind))).into();
     assert_eq!(
         json!(counts),
-        json!({ "open": 3, "snapshot": 1 }),
+        json!({ "begun": 3, "snapshot": 1 }),
         "it went on, and did not begin anew"
     );
     drop(page);

@@ -28,7 +28,6 @@ use super::{
     world::{SOON, caller, register, tls, unique},
 };
 
-const REFLECTION: &str = "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo";
 const CHECK: &str = "/grpc.health.v1.Health/Check";
 /// gRPC's words.
 const OK: &str = "0";
@@ -49,18 +48,23 @@ fn nobody(mesh: &Mesh, wire: Wire) -> Caller {
 #[test]
 fn what_a_node_speaks_can_be_found_out_by_asking_it() {
     let mesh = Mesh::start(one()).unwrap();
-    services_are_described_whole(&mesh);
+    // Both versions have the same messages.
+    for version in ["v1", "v1alpha"] {
+        let path = format!("/grpc.reflection.{version}.ServerReflection/ServerReflectionInfo");
+        services_are_described_whole(&mesh, &path);
+    }
+    responses_have_a_date(&mesh);
     health_is_told(&mesh);
     mesh.stop().unwrap();
 }
 
 /// Asks the reflection service one thing.
-fn reflect(at: &Caller, question: MessageRequest) -> MessageResponse {
+fn reflect(at: &Caller, reflection: &str, question: MessageRequest) -> MessageResponse {
     let request = ServerReflectionRequest {
         host: String::new(),
         message_request: Some(question),
     };
-    let answer = at.grpc_raw(REFLECTION, request.encode_to_vec().into());
+    let answer = at.grpc_raw(reflection, request.encode_to_vec().into());
     assert_eq!(answer.header("grpc-status"), OK, "{:?}", answer.headers);
     let response = ServerReflectionResponse::decode(answer.message()).unwrap();
     response.message_response.expect("an answer")
@@ -79,17 +83,17 @@ fn files(answer: MessageResponse) -> Vec<FileDescriptorProto> {
 }
 
 /// Knowing only the address and a token, a client learns every service, and calls one.
-fn services_are_described_whole(mesh: &Mesh) {
+fn services_are_described_whole(mesh: &Mesh, reflection: &str) {
     let list = || MessageRequest::ListServices(String::new());
     let request = ServerReflectionRequest {
         host: String::new(),
         message_request: Some(list()),
     };
-    let refused = nobody(mesh, Wire::Grpc).grpc_raw(REFLECTION, request.encode_to_vec().into());
+    let refused = nobody(mesh, Wire::Grpc).grpc_raw(reflection, request.encode_to_vec().into());
     assert_eq!(refused.header("grpc-status"), UNAUTHENTICATED, "{:?}", refused.headers);
 
     let at = caller(mesh, 1, Wire::Grpc, "read");
-    let services: BTreeSet<String> = match reflect(&at, list()) {
+    let services: BTreeSet<String> = match reflect(&at, reflection, list()) {
         MessageResponse::ListServicesResponse(list) => list.service.into_iter().map(|service| service.name).collect(),
         other => panic!("{other:?}"),
     };
@@ -109,7 +113,7 @@ fn services_are_described_whole(mesh: &Mesh) {
         .map(|service| MessageRequest::FileContainingSymbol(service.clone()))
         .collect();
     while let Some(question) = wanted.pop_front() {
-        for file in files(reflect(&at, question)) {
+        for file in files(reflect(&at, reflection, question)) {
             let name = file.name().to_owned();
             if known.contains_key(&name) {
                 continue;
@@ -135,7 +139,7 @@ fn services_are_described_whole(mesh: &Mesh) {
         host: String::new(),
         message_request: Some(MessageRequest::FileContainingSymbol("meshkit.v1.Nothing".to_owned())),
     };
-    let unknown = at.grpc_raw(REFLECTION, nothing.encode_to_vec().into());
+    let unknown = at.grpc_raw(reflection, nothing.encode_to_vec().into());
     assert_eq!(unknown.header("grpc-status"), NOT_FOUND, "{:?}", unknown.headers);
 }
 
@@ -159,7 +163,7 @@ fn calls_what_it_learnt(mesh: &Mesh, pool: &DescriptorPool) {
     assert_eq!(peer.descriptor().full_name(), method.output().full_name());
 }
 
-/// What load balancers ask: anybody may, once; only who has a scope may go on listening.
+/// Health checks need no credential.
 fn health_is_told(mesh: &Mesh) {
     let ask = |at: &Caller, path: &str, service: &str| -> Answer {
         let request = HealthCheckRequest {
@@ -176,13 +180,19 @@ fn health_is_told(mesh: &Mesh) {
     }
     let unknown = ask(&anybody, CHECK, "meshkit.v1.Nothing");
     assert_eq!(unknown.header("grpc-status"), NOT_FOUND, "{:?}", unknown.headers);
-    let listening = ask(&anybody, "/grpc.health.v1.Health/Watch", "");
-    assert_eq!(
-        listening.header("grpc-status"),
-        UNAUTHENTICATED,
-        "{:?}",
-        listening.headers
-    );
+}
+
+fn responses_have_a_date(mesh: &Mesh) {
+    for wire in [Wire::H1, Wire::H2, Wire::H3] {
+        for path in ["/livez", "/meshkit/peers"] {
+            let answer = nobody(mesh, wire).get(path);
+            assert!(
+                answer.header("date").ends_with(" GMT"),
+                "{wire:?}: {:?}",
+                answer.headers
+            );
+        }
+    }
 }
 
 /// Requests by nobody in particular under way on the whole node, in the test below.

@@ -1,0 +1,47 @@
+//! `grpc.health.v1.Health/Watch` without a credential. A gRPC client with health checks keeps one open per connection.
+
+use std::net::SocketAddr;
+
+use http::{Request, Response, request::Parts as Head};
+use http_body_util::BodyExt as _;
+use tokio::time::{Instant, timeout_at};
+use tonic::body::Body;
+
+use super::{
+    Pipeline, RequestResources,
+    builtin::{ANONYMOUS_BYTES_MAX, ANONYMOUS_WITHIN},
+    deadlines,
+};
+use crate::{Error, limits::permits::QuotaPermit, services::grpc::ServiceId, wire::body::DeadlineBody};
+
+pub(super) const PATH: &str = "/grpc.health.v1.Health/Watch";
+
+/// Maximum number of anonymous health watches per connection. Further ones need a credential.
+///
+/// The connection limits bound the total. With a shared pool, one client could keep all others from becoming ready.
+pub(super) const PER_CONNECTION_MAX: usize = 4;
+
+impl Pipeline {
+    /// Opens a health watch, which holds `permit` until it ends.
+    pub(super) async fn open_health_watch(
+        &self,
+        permit: QuotaPermit<SocketAddr>,
+        head: Head,
+        resources: &mut RequestResources,
+    ) -> Result<Response<Body>, Error> {
+        let ends = deadlines::stream_end(&head)?;
+        let request = Request::from_parts(head, resources.take_body(ANONYMOUS_BYTES_MAX));
+        let response = self.services.call(ServiceId::Health, request);
+        let response = timeout_at(Instant::now() + ANONYMOUS_WITHIN, response).await;
+        let response = response.map_err(|_| deadlines::late())?;
+        resources.is_health_watch = true;
+        Ok(response.map(|body| {
+            // The service ends the stream at `stop` by itself, after it has sent `NOT_SERVING`.
+            let body = DeadlineBody::new(body, ends, self.core.over.clone());
+            Body::new(body.map_frame(move |frame| {
+                let _held = &permit;
+                frame
+            }))
+        }))
+    }
+}
