@@ -75,14 +75,14 @@ pub fn server_tls(tls: &rustls::ServerConfig) -> Result<Arc<QuicServerConfig>, E
     Ok(Arc::new(tls))
 }
 
-/// A server's settings. A connection keeps the address that it began with: whoever it belongs to was logged under it.
+/// Returns a server's settings. A connection follows a client whose address changes, as after a NAT rebinding (RFC 9000 §9).
 ///
 /// # Errors
 /// `transport.silence_max` is longer than QUIC can say.
 pub fn server(tls: Arc<QuicServerConfig>, transport: &Transport) -> Result<quinn::ServerConfig, Error> {
     let mut config = quinn::ServerConfig::with_crypto(tls);
     config.transport_config(transport.build()?);
-    config.migration(false);
+    config.migration(true);
     Ok(config)
 }
 
