@@ -53,6 +53,7 @@ pub const HEADERS: &[Name] = &[
     name("Mesh-Consistency"),
     name("Mesh-Route"),
     name("Mesh-Routing"),
+    name("Mesh-Root-Timeline"),
     name("Mesh-Timeout"),
     name("Mesh-Request-Id"),
     name("Mesh-CSRF-Token"),
@@ -76,6 +77,8 @@ pub const ANSWER_HEADERS: &[&str] = &[
 
 /// Request header: the version of the [`Routing`](crate::v1::Routing) that the client has, or 0.
 pub const ROUTING: &str = "mesh-routing";
+/// Request header: the `root` of the client's [`Routing`](crate::v1::Routing). A mesh with another root refuses the request.
+pub const ROOT_TIMELINE: &str = "mesh-root-timeline";
 /// Response header: the encoded [`Routing`](crate::v1::Routing), if the client's version differs.
 pub const ROUTING_BIN: &str = "mesh-routing-bin";
 /// Response header of a mutation: the time from the request's arrival to the end of the cluster's lease.

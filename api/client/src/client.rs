@@ -1,6 +1,6 @@
 //! The client: whom it speaks to, as whom, and how one call is carried out.
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{ops::RangeInclusive, path::PathBuf, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -19,6 +19,7 @@ use crate::{
     methods::{self, Asked, Keyed, Rpc},
     pool::Pool,
     routing::Directory,
+    tls::validity,
 };
 
 mod attempt;
@@ -54,6 +55,9 @@ struct Shared {
     pool: Arc<Pool>,
     transport: Transport,
     credential: Token,
+    /// The client certificate's period of validity, in seconds since 1970.
+    certificate_validity: Option<RangeInclusive<u64>>,
+    warnings: Vec<String>,
     timeout: Duration,
     connect_timeout: Duration,
     attempt_timeout: Duration,
@@ -177,6 +181,11 @@ impl Client {
         self.shared.directory.table().epoch()
     }
 
+    /// Returns faults of the context's files that do not stop the client: a world-readable key, an expired CA.
+    pub fn warnings(&self) -> &[String] {
+        &self.shared.warnings
+    }
+
     /// The endpoints that the client was given.
     pub fn endpoints(&self) -> &[Endpoint] {
         &self.shared.endpoints
@@ -260,13 +269,14 @@ impl Shared {
     /// `unavailable`, for endpoints of which none could be reached.
     fn cannot_connect(&self, attempts: Vec<Attempt>) -> Error {
         let error = Error::cannot_connect(attempts);
-        match self.transport {
+        let error = match self.transport {
             Transport::Auto | Transport::H2 => error,
             Transport::H3 => error.with_hint(
                 "`transport` is h3, so nothing else was tried: with auto or h2 it goes over TCP; else see that UDP reaches \
                  the node on that port, and that it serves HTTP/3 (`[api] http3`)",
             ),
-        }
+        };
+        validity::explain(error, self.certificate_validity.as_ref())
     }
 
     fn authorization(&self) -> Option<MetadataValue<Ascii>> {
@@ -294,9 +304,10 @@ impl Shared {
 
 /// The value of the `authorization` header; marked sensitive, so that no log shows it.
 fn bearer(token: &SecretString) -> Result<MetadataValue<Ascii>> {
-    let mut value = MetadataValue::try_from(format!("Bearer {}", token.expose_secret().trim())).map_err(|_| {
+    let token = api_input::secret::token(token.expose_secret());
+    let mut value = MetadataValue::try_from(format!("Bearer {token}")).map_err(|_| {
         Error::invalid(
-            "the token holds bytes that no token has",
+            "cannot send the token: it contains a line break or another control character",
             "give the token as it was issued, on one line",
         )
     })?;

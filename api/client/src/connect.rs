@@ -1,6 +1,6 @@
 //! The seam between the SDK and the network: how a byte stream to an endpoint comes about.
 
-use std::fmt;
+use std::{fmt, ops::RangeInclusive};
 
 use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -26,6 +26,11 @@ pub trait Connect: Send + Sync + 'static {
     /// then, and speaking HTTP/2 is no downgrade.
     fn connect_h3(&self, endpoint: &Endpoint) -> Option<BoxFuture<'static, Result<api_quic::Dialled, QuicError>>> {
         let _ = endpoint;
+        None
+    }
+
+    /// Returns the period in which the client certificate is valid, in seconds since 1970. Used only in error messages.
+    fn certificate_validity(&self) -> Option<RangeInclusive<u64>> {
         None
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Precedence is flag > environment > file > default. The file is TOML with the keys `endpoints`, `ca`,
 //! `token` | `token_file` | `cert` + `key`, `timeout` and `transport`; unknown keys are refused. Relative paths in the
-//! file are relative to the file. Credentials are alternatives: those of the highest place that names any count, and
+//! file are relative to the file, and `~` is `HOME`. Credentials are alternatives: those of the highest place that names any count, and
 //! one place may name only one kind. No error and no `Debug` output ever shows a token.
 
 use std::{
@@ -19,6 +19,7 @@ use secrecy::{ExposeSecret as _, SecretString};
 use crate::{Client, Endpoint, Error, Result, duration};
 
 mod file;
+mod paths;
 mod resolve;
 
 /// Files of a context larger than this are not read: PEM bundles and tokens stay far below.
@@ -94,7 +95,8 @@ impl Transport {
     }
 
     fn parse(text: &str, origin: &Origin) -> Result<Self> {
-        match text {
+        let text = text.trim();
+        match text.to_ascii_lowercase().as_str() {
             "auto" => Ok(Self::Auto),
             "h3" => Ok(Self::H3),
             "h2" => Ok(Self::H2),
@@ -323,7 +325,7 @@ pub(crate) fn no_endpoints() -> Error {
 pub(crate) fn read_token(path: &Path) -> Result<SecretString> {
     let hint = "the file holds the token and nothing else";
     let text = SecretString::from(read_text(path, "token_file", hint)?);
-    if text.expose_secret().trim().is_empty() {
+    if api_input::secret::token(text.expose_secret()).is_empty() {
         let detail = format!("`token_file` {} is empty", path.display());
         return Err(Error::invalid(detail, hint));
     }

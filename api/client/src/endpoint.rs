@@ -25,6 +25,12 @@ pub enum ParseError {
     /// `http://` towards another machine.
     #[error("`{0}` would send the token in clear text; only https, or http to a loopback address, is allowed")]
     Plaintext(String),
+    /// An IPv6 address without brackets, whose port would be a guess. Holds the form to write.
+    #[error("{0}")]
+    Unbracketed(String),
+    /// `user:password@host`. The text is not shown.
+    #[error("an endpoint cannot contain a user name or password; write https://HOST:PORT")]
+    UserInfo,
 }
 
 impl Endpoint {
@@ -54,7 +60,8 @@ impl Endpoint {
 
     /// Whether the host is this machine.
     pub fn is_loopback(&self) -> bool {
-        self.host == "localhost" || self.host.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
+        self.host.eq_ignore_ascii_case("localhost")
+            || self.host.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
     }
 
     /// Returns true for `http` on this machine. Only such an endpoint may redirect to another one without TLS.
@@ -64,18 +71,20 @@ impl Endpoint {
 
     /// As [`FromStr`], but `http` is accepted towards any host: for connectors that bring their own security.
     pub fn parse_any(text: &str) -> Result<Self, ParseError> {
+        let text = text.trim();
+        if text.contains('@') {
+            return Err(ParseError::UserInfo);
+        }
         let malformed = || ParseError::Malformed(text.to_owned());
         let (tls, rest) = match text.split_once("://") {
-            Some(("https", rest)) => (true, rest),
-            Some(("http", rest)) => (false, rest),
+            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("https") => (true, rest),
+            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => (false, rest),
             Some(_) => return Err(malformed()),
             None => (true, text),
         };
         let rest = rest.strip_suffix('/').unwrap_or(rest);
+        let rest = api_input::address::bracket(rest).map_err(ParseError::Unbracketed)?;
         let authority: http::uri::Authority = rest.parse().map_err(|_| malformed())?;
-        if rest.contains('@') {
-            return Err(malformed());
-        }
         let host = authority
             .host()
             .trim_start_matches('[')
@@ -120,6 +129,7 @@ mod tests {
             ("https://127.0.0.1:7401/", "https://127.0.0.1:7401"),
             ("node1.example:7401", "https://node1.example:7401"),
             ("https://[::1]:7401", "https://[::1]:7401"),
+            ("https://::1:17401", "https://[::1]:17401"),
             ("http://localhost:80", "http://localhost:80"),
         ] {
             assert_eq!(text.parse::<Endpoint>().map(|e| e.to_string()), Ok(shown.to_owned()));

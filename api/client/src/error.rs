@@ -199,6 +199,11 @@ impl Error {
         self.0.problem.preview.take()
     }
 
+    /// Returns true if a node refused the request because its mesh is not that of the client's routing table.
+    pub(crate) fn is_from_other_mesh(&self) -> bool {
+        self.code() == "not_active" && self.0.problem.field == proto::names::ROOT_TIMELINE
+    }
+
     pub(crate) fn into_retryable(mut self) -> Self {
         self.0.problem.retryable = true;
         self

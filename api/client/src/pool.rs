@@ -14,6 +14,7 @@ use crate::{
 
 mod connection;
 mod race;
+mod unsent;
 
 pub(crate) use connection::{Connection, is_untouched};
 use race::{Patience, Won, race};

@@ -1,7 +1,7 @@
 //! TLS as a client: the context's CA, the caller's certificate if there is one, over TCP with HTTP/2 and over QUIC with
 //! HTTP/3.
 
-use std::{net::SocketAddr, path::Path, sync::Arc, time::Duration};
+use std::{net::SocketAddr, ops::RangeInclusive, path::Path, sync::Arc, time::Duration};
 
 use api_input::pem;
 use api_quic::{DialError, Dialled, config::Transport, quinn};
@@ -15,6 +15,8 @@ use crate::{
     Downgrade, Endpoint, Error,
     connect::{BoxStream, Connect, ConnectError, QuicError, Stage},
 };
+
+pub(crate) mod validity;
 
 /// How often a QUIC connection asks for a sign of life while nothing else is said. A node whose program has ended is
 /// noticed with the first datagram that its machine refuses, so this is how much later that may be than over TCP.
@@ -30,6 +32,7 @@ const ADDRESSES_MAX: usize = 4;
 pub struct TlsConnect {
     tls: Option<TlsConnector>,
     quic: Option<quinn::ClientConfig>,
+    certificate_validity: Option<RangeInclusive<u64>>,
 }
 
 impl TlsConnect {
@@ -47,17 +50,23 @@ impl TlsConnect {
     /// As [`TlsConnect::new`], with errors that name the files.
     pub(crate) fn of_files(ca: Option<Pem<'_>>, identity: Option<(Pem<'_>, Pem<'_>)>) -> Result<Self, Error> {
         let Some(ca) = ca else {
-            return Ok(Self { tls: None, quic: None });
+            return Ok(Self {
+                tls: None,
+                quic: None,
+                certificate_validity: None,
+            });
         };
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(|error| Error::invalid(format!("TLS cannot be set up: {error}"), ""))?
             .with_root_certificates(roots(ca)?);
+        let mut certificate_validity = None;
         let mut config = match identity {
             None => builder.with_no_client_auth(),
             Some((cert, key)) => {
                 let chain = cert.certificates()?;
+                certificate_validity = chain.first().and_then(validity::period);
                 let private = pem::private_key(key.file);
                 let key =
                     private.map_err(|problem| key.unusable(&problem, "give the PEM file of the certificate's key"))?;
@@ -80,6 +89,7 @@ impl TlsConnect {
         Ok(Self {
             tls: Some(TlsConnector::from(Arc::new(config))),
             quic: Some(quic),
+            certificate_validity,
         })
     }
 }
@@ -122,6 +132,18 @@ impl<'f> Pem<'f> {
         pem::certificates(self.file).map_err(|problem| self.unusable(&problem, hint))
     }
 
+    /// Returns a warning if no certificate of a CA file is valid now. Rustls ignores the dates of trust anchors.
+    pub(crate) fn lapse_warning(self) -> Option<String> {
+        let certificates = self.certificates().ok()?;
+        let periods = certificates.iter().filter_map(validity::period);
+        let lapses = periods.map(|period| Some((*period.end(), validity::describe_lapse(&period)?)));
+        let (_, latest) = lapses.collect::<Option<Vec<_>>>()?.into_iter().max()?;
+        Some(format!(
+            "the CA certificate in {} {latest}; if this machine's clock is right, get the mesh's current one or rotate the CA",
+            self.path?.display()
+        ))
+    }
+
     fn unusable(self, problem: &pem::Problem, hint: &str) -> Error {
         let path = self.path.map(|path| format!(" {}", path.display())).unwrap_or_default();
         let colon = match problem {
@@ -153,7 +175,7 @@ impl Connect for TlsConnect {
             let stream = tls
                 .connect(name, tcp)
                 .await
-                .map_err(|error| ConnectError::new(Stage::Tls, &error))?;
+                .map_err(|error| validity::with_date(ConnectError::new(Stage::Tls, &error)))?;
             Ok(Box::new(stream) as BoxStream)
         }
         .boxed()
@@ -162,6 +184,10 @@ impl Connect for TlsConnect {
     fn connect_h3(&self, endpoint: &Endpoint) -> Option<BoxFuture<'static, Result<Dialled, QuicError>>> {
         let config = self.quic.clone().filter(|_| endpoint.is_tls())?;
         Some(dial_h3(endpoint.clone(), config).boxed())
+    }
+
+    fn certificate_validity(&self) -> Option<RangeInclusive<u64>> {
+        self.certificate_validity.clone()
     }
 }
 
@@ -185,7 +211,7 @@ async fn dial_h3(endpoint: Endpoint, config: quinn::ClientConfig) -> Result<Dial
                     DialError::Tls(_) | DialError::Handshake(_) => Downgrade::Handshake,
                     DialError::Silent => Downgrade::Timeout,
                 };
-                last = ConnectError::new(stage, &error);
+                last = validity::with_date(ConnectError::new(stage, &error));
             }
         }
     }

@@ -19,6 +19,7 @@ use crate::{
     connect::{ConnectError, Stage},
     methods::Rpc,
     pool::{Connection, is_untouched},
+    tls::validity,
 };
 
 /// Responses larger than this are refused: 1,000 records of the largest size stay far below.
@@ -26,6 +27,9 @@ const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// How long nothing may come over UDP, pings unanswered, before it counts as blocked.
 const SILENCE: Duration = Duration::from_millis(1_500);
+
+/// Precedes the name of a TLS alert in the errors of both transports.
+pub(super) const FATAL_ALERT: &str = "fatal alert: ";
 
 /// How a request failed.
 pub(super) enum Failed {
@@ -134,14 +138,14 @@ pub(super) async fn open(
     }
 }
 
-/// Adds the version of the known routing table to a request, and returns it.
+/// Adds the version and the root of the known routing table to a request, and returns the version.
 fn ask_for_routing(shared: &Shared, endpoint: &Endpoint, rpc: Rpc, request: &mut Request<Bytes>) -> u64 {
-    let version = if rpc.is_probe {
-        0
-    } else {
-        shared.directory.table().version_for(endpoint)
-    };
+    let table = shared.directory.table();
+    let version = if rpc.is_probe { 0 } else { table.version_for(endpoint) };
     request.metadata_mut().insert(names::ROUTING, version.into());
+    if let Some(root) = table.root_for(endpoint).and_then(|root| root.parse().ok()) {
+        request.metadata_mut().insert(names::ROOT_TIMELINE, root);
+    }
     version
 }
 
@@ -210,20 +214,8 @@ fn silent(shared: &Shared, endpoint: &Endpoint, connection: &Connection, begun: 
 
 /// What a status is that came instead of an answer.
 async fn failed(shared: &Shared, endpoint: &Endpoint, connection: &Connection, status: &tonic::Status) -> Failed {
-    if is_untouched(status) {
-        // The node is about to close the connection.
-        shared.pool.forget(endpoint);
-        return Failed::NotConnected(ConnectError {
-            stage: if connection.transport() == "h3" {
-                Stage::Http3
-            } else {
-                Stage::Http
-            },
-            detail: "the node takes no more requests on this connection".to_owned(),
-        });
-    }
     let error = Error::from_status(status);
-    learn_routing(shared, endpoint, status.metadata(), false);
+    learn_routing(shared, endpoint, status.metadata(), error.is_from_other_mesh());
     if error.code() == "not_active" {
         shared
             .directory
@@ -241,9 +233,18 @@ async fn failed(shared: &Shared, endpoint: &Endpoint, connection: &Connection, s
     } else {
         shared.pool.forget(endpoint);
     }
+    let is_alert = ended.as_ref().is_some_and(|why| why.contains(FATAL_ALERT));
+    if is_untouched(status) && !is_alert {
+        let is_h3 = connection.transport() == "h3";
+        return Failed::NotConnected(ConnectError {
+            stage: if is_h3 { Stage::Http3 } else { Stage::Http },
+            detail: ended.unwrap_or_else(|| "the node takes no more requests on this connection".to_owned()),
+        });
+    }
     let why = ended.unwrap_or_else(|| error.detail().to_owned());
+    let error = broken(endpoint, &why, status.code());
     Failed::Refused {
-        error: broken(endpoint, &why, status.code()),
+        error: validity::explain(error, shared.certificate_validity.as_ref()),
         broke,
     }
 }
@@ -288,7 +289,7 @@ fn prepare(
 
 /// A connection that ended before the answer. A TLS alert means that the server did not take the caller's certificate.
 fn broken(endpoint: &Endpoint, why: &str, status: Code) -> Error {
-    if why.contains("fatal alert") {
+    if why.contains(FATAL_ALERT) {
         return Error::local(
             "unauthenticated",
             Code::Unauthenticated,

@@ -29,6 +29,7 @@ pub struct Builder {
     user_agent: String,
     traceparent: Option<String>,
     routing_file: Option<RoutingFile>,
+    warnings: Vec<String>,
 }
 
 impl Client {
@@ -47,6 +48,7 @@ impl Client {
             user_agent: concat!("meshkit-sdk/", env!("CARGO_PKG_VERSION")).to_owned(),
             traceparent: None,
             routing_file: None,
+            warnings: Vec::new(),
         }
     }
 }
@@ -84,6 +86,10 @@ impl Builder {
         builder.timeout = context.timeout();
         builder.transport = context.transport().value;
         builder.routing_file = routing_file;
+        builder
+            .warnings
+            .extend(key.and_then(api_input::secret::permission_warning));
+        builder.warnings.extend(ca.and_then(Pem::lapse_warning));
         Ok(builder)
     }
 
@@ -186,6 +192,8 @@ impl Builder {
             shared: Arc::new(Shared {
                 directory: Arc::new(Directory::new(self.endpoints.clone(), self.routing_file)),
                 endpoints: self.endpoints,
+                certificate_validity: self.connector.certificate_validity(),
+                warnings: self.warnings,
                 pool: Arc::new(Pool::new(self.connector, self.transport)),
                 transport: self.transport,
                 credential,

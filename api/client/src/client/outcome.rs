@@ -3,6 +3,7 @@
 use proto::codes;
 use tonic::Code;
 
+use super::attempt::FATAL_ALERT;
 use crate::Error;
 
 /// What one failed attempt says about the mutation that it carried.
@@ -20,7 +21,7 @@ pub(super) enum Verdict {
 
 /// Judges a failure. `broke` is true where the connection ended before an answer came.
 pub(super) fn verdict(error: &Error, broke: bool) -> Verdict {
-    if broke {
+    if broke && !is_refused_certificate(error) {
         return Verdict::Open;
     }
     if !error.is_remote() {
@@ -69,6 +70,19 @@ pub(super) fn verdict(error: &Error, broke: bool) -> Verdict {
         | codes::Code::NoSpace
         | codes::Code::Unimplemented => Verdict::Refused,
     }
+}
+
+/// Returns true if the server refused the client certificate. It does so in the handshake, before it reads any request.
+fn is_refused_certificate(error: &Error) -> bool {
+    let alert = error.detail().split_once(FATAL_ALERT).map_or("", |(_, alert)| alert);
+    let names = [
+        "Certificate",
+        "BadCertificate",
+        "UnsupportedCertificate",
+        "UnknownCA",
+        "DecryptError",
+    ];
+    names.iter().any(|name| alert.starts_with(name))
 }
 
 /// A status that no node of the mesh gave: a proxy's, or this side's own. Only those that are given before a request
@@ -184,6 +198,19 @@ mod tests {
             (unavailable(true), unavailable(false)),
             (Verdict::Refused, Verdict::Open)
         );
+    }
+
+    #[test]
+    fn refused_client_certificate_means_not_applied_but_a_later_alert_does_not() {
+        use rustls::AlertDescription::{BadRecordMac, CertificateExpired, UnknownCA};
+        let verdicts = [CertificateExpired, UnknownCA, BadRecordMac].map(|alert| {
+            let detail = rustls::Error::AlertReceived(alert).to_string();
+            verdict(
+                &Error::local("unauthenticated", Code::Unauthenticated, detail, ""),
+                true,
+            )
+        });
+        assert_eq!(verdicts, [Verdict::Refused, Verdict::Refused, Verdict::Open]);
     }
 
     /// Somebody between us and the mesh does not know what became of the mutation.

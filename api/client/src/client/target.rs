@@ -15,6 +15,7 @@ use crate::{
     CallOptions, Endpoint, Error, Meta, Method as _, Result,
     connect::{ConnectError, Stage},
     methods::{GetReplication, Rpc},
+    tls::validity,
 };
 
 /// Other clusters are probed once a request has been unanswered for this long.
@@ -42,6 +43,8 @@ pub(super) struct Target<'a> {
     live: Option<Endpoint>,
     /// True if a follower named the next endpoint as its leader.
     is_redirected: bool,
+    /// True once the call was repeated for a mesh that replaced the known one.
+    has_changed_mesh: bool,
     pub(super) route: Route,
 }
 
@@ -75,6 +78,7 @@ impl<'a> Target<'a> {
             once: options.once,
             live: None,
             is_redirected: false,
+            has_changed_mesh: false,
             route: Route::new(&[], if options.once { 1 } else { ROUNDS_MAX }),
         };
         target.refresh();
@@ -233,6 +237,9 @@ impl<'a> Target<'a> {
     /// Returns the next step after a refusal, or after the connection `broke`.
     pub(super) fn refused(&mut self, endpoint: &Endpoint, error: &Error, broke: bool) -> Next {
         self.forget_leader(endpoint);
+        if error.is_from_other_mesh() && self.follow_replacement(endpoint) {
+            return at_once(endpoint.clone());
+        }
         let failover = self.follow_failover(endpoint);
         let next = self.route.refused(endpoint, error, broke, self.shared.entropy.as_ref());
         self.is_redirected = error.code() == "not_leader" && error.leader().is_some();
@@ -248,6 +255,18 @@ impl<'a> Target<'a> {
             return Next::Stop;
         }
         failover.or(self.live.take().map(at_once)).unwrap_or(next)
+    }
+
+    /// Returns true, once per call, if the mesh at `endpoint` has replaced the known one in all configured clusters.
+    fn follow_replacement(&mut self, endpoint: &Endpoint) -> bool {
+        let directory = &self.shared.directory;
+        directory.update(|table| table.forget_if_replaced(endpoint));
+        if self.has_changed_mesh || directory.table().is_excluded(endpoint) {
+            return false;
+        }
+        self.has_changed_mesh = true;
+        self.refresh();
+        true
     }
 
     /// Returns true if the call may not leave the refusing cluster, and that cluster is not merely waiting for its lease.
@@ -273,7 +292,7 @@ impl<'a> Target<'a> {
     /// Adds the next command to an outage's error, if the mesh has other clusters.
     pub(super) fn explain(&self, error: Error) -> Error {
         let is_outage = !error.is_remote() && matches!(error.code(), "unavailable" | "deadline_exceeded");
-        if !is_outage || self.shared.directory.table().cluster_ids().len() < 2 {
+        if !is_outage || validity::has_lapsed_server(&error) || self.shared.directory.table().cluster_ids().len() < 2 {
             return error;
         }
         match (&self.scope, &self.active) {

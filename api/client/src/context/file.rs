@@ -37,7 +37,6 @@ fn parse(text: &str, path: &Path) -> Result<File> {
             "a context is a TOML file",
         )
     })?;
-    let folder = api_input::standard::folder_of(path);
     let mut file = File::default();
     for (key, value) in table.get_ref() {
         let line = line_of(text, key.span().start);
@@ -52,7 +51,7 @@ fn parse(text: &str, path: &Path) -> Result<File> {
             DeValue::String(text) if !text.is_empty() => Ok(text.to_string()),
             _ => Err(at(&format!("`{name}` must be a text that is not empty"))),
         };
-        let file_path = || string().map(|text| (folder.join(text), line));
+        let file_path = || string().map(|text| (PathBuf::from(text), line));
         match name {
             "endpoints" => {
                 file.endpoints = Some((
@@ -65,12 +64,28 @@ fn parse(text: &str, path: &Path) -> Result<File> {
             "token_file" => file.token_file = Some(file_path()?),
             "cert" => file.cert = Some(file_path()?),
             "key" => file.key = Some(file_path()?),
+            "timeout" if matches!(value.get_ref(), DeValue::Integer(_) | DeValue::Float(_)) => {
+                return Err(at("`timeout` has no unit; write it in quotes, such as \"20s\""));
+            }
             "timeout" => file.timeout = Some((string()?, line)),
             "transport" => file.transport = Some((string()?, line)),
-            _ => return Err(at(&format!("unknown key `{name}`"))),
+            _ => return Err(at(&unknown_key(name))),
         }
     }
     Ok(file)
+}
+
+fn unknown_key(name: &str) -> String {
+    /// A longer name may be a pasted secret: base64 ends in `=`.
+    const SHOWN_BYTES_MAX: usize = 24;
+    let plain = name.trim().to_ascii_lowercase().replace('-', "_");
+    if KEYS.split(", ").any(|key| key == plain) {
+        format!("unknown key `{name}`: write `{plain}`")
+    } else if name.len() > SHOWN_BYTES_MAX {
+        "unknown key".to_owned()
+    } else {
+        format!("unknown key `{name}`")
+    }
 }
 
 /// A list of texts, or one text with commas.
@@ -120,14 +135,6 @@ mod tests {
             let error = error(text);
             assert!(!error.contains("hunter2"), "{error}");
         }
-        assert!(error("\n\ntimeout = 5").contains(":3: `timeout` must be a text"));
-    }
-
-    #[test]
-    fn paths_are_relative_to_the_file() {
-        let file = parse("ca = \"ca.pem\"\ncert = \"/abs/c.pem\"", Path::new("/x/context.toml"))
-            .unwrap_or_else(|e| panic!("{e}"));
-        assert_eq!(file.ca, Some((PathBuf::from("/x/ca.pem"), 1)));
-        assert_eq!(file.cert, Some((PathBuf::from("/abs/c.pem"), 2)));
+        assert!(error("\n\ntimeout = 5").contains(":3: `timeout` has no unit"));
     }
 }

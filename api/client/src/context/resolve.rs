@@ -4,14 +4,18 @@ use std::path::{Path, PathBuf};
 
 use super::{
     Context, Credential, Environment, Flags, Origin, Sourced, Transport, default_timeout, file, file::File,
-    parse_timeout,
+    parse_timeout, paths,
 };
 use crate::{Endpoint, Error, Result, endpoint};
 
 const DEFAULT_FILE: &str = ".config/meshkit/context.toml";
 
 pub(super) fn resolve(flags: &Flags, environment: &Environment) -> Result<Context> {
-    let chosen = choose_file(flags, environment)?;
+    let resolve_path = |Sourced { value, origin }: Sourced<Option<PathBuf>>| {
+        let value = value.map(|path| paths::resolve(&path, &origin, environment));
+        value.transpose().map(|value| Sourced { value, origin })
+    };
+    let chosen = resolve_path(choose_file(flags, environment)?)?;
     let (path, file) = match &chosen.value {
         None => (PathBuf::new(), File::default()),
         Some(path) => (path.clone(), file::read(path)?),
@@ -24,7 +28,7 @@ pub(super) fn resolve(flags: &Flags, environment: &Environment) -> Result<Contex
     };
     Ok(Context {
         endpoints: places.endpoints()?,
-        ca: places.ca()?,
+        ca: resolve_path(places.ca()?)?,
         credential: places.credential()?,
         timeout: places.timeout()?,
         transport: places.transport()?,
@@ -32,9 +36,9 @@ pub(super) fn resolve(flags: &Flags, environment: &Environment) -> Result<Contex
     })
 }
 
-/// Texts between commas, without blanks around them, without empty ones.
+/// Splits a list at commas and line ends, and drops blanks and empty items.
 pub(super) fn split(list: &str) -> Vec<String> {
-    list.split(',')
+    list.split([',', '\n'])
         .map(str::trim)
         .filter(|item| !item.is_empty())
         .map(str::to_owned)
@@ -169,7 +173,7 @@ impl Places<'_> {
             cert: self.flags.cert.clone().map(|path| (path, Origin::Flag("--cert"))),
             key: self.flags.key.clone().map(|path| (path, Origin::Flag("--key"))),
         };
-        if let Some(credential) = flags.one()? {
+        if let Some(credential) = flags.one(self.environment)? {
             return Ok(credential);
         }
         let path = |name: &'static str| {
@@ -193,7 +197,7 @@ impl Places<'_> {
             key: path(&self.file.key),
         };
         for named in [environment, file] {
-            if let Some(credential) = named.one()? {
+            if let Some(credential) = named.one(self.environment)? {
                 return Ok(credential);
             }
         }
@@ -210,7 +214,13 @@ struct Named {
 }
 
 impl Named {
-    fn one(self) -> Result<Option<Sourced<Credential>>> {
+    fn one(mut self, environment: &Environment) -> Result<Option<Sourced<Credential>>> {
+        for (path, origin) in [&mut self.token_file, &mut self.cert, &mut self.key]
+            .into_iter()
+            .flatten()
+        {
+            *path = paths::resolve(path, origin, environment)?;
+        }
         let certificate = match (self.cert, self.key) {
             (Some((cert, origin)), Some((key, _))) => Some((Credential::Certificate { cert, key }, origin)),
             (None, None) => None,

@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tonic::{Code, Status, body::Body};
 
+use super::unsent::{SendGate, Unsent};
 use crate::{
     Downgrade, Endpoint,
     connect::{BoxStream, ConnectError, Stage, root_cause},
@@ -169,12 +170,19 @@ impl tower::Service<http::Request<Body>> for Connection {
         let permits = Arc::clone(&self.permits);
         async move {
             let _permit = permits.acquire_owned().await?;
+            let gate = SendGate::default();
+            let request = request.map(|body| gate.wrap(body));
             match wire {
-                Wire::H2 { mut send, .. } => Ok(send.send_request(request).await?.map(Incoming::H2)),
-                Wire::H3(dialled) => {
-                    let answer = dialled.client().send(request).await.map_err(status)?;
-                    Ok(answer.map(|body| Incoming::H3(Box::new(body))))
-                }
+                Wire::H2 { mut send, .. } => match send.send_request(request).await {
+                    Ok(response) => Ok(response.map(Incoming::H2)),
+                    Err(_) if gate.withdraw() => Err(Unsent.into()),
+                    Err(error) => Err(error.into()),
+                },
+                Wire::H3(dialled) => match dialled.client().send(request).await {
+                    Ok(response) => Ok(response.map(|body| Incoming::H3(Box::new(body)))),
+                    Err(api_quic::Error::Connection(_)) if gate.withdraw() => Err(Unsent.into()),
+                    Err(error) => Err(status(error).into()),
+                },
             }
         }
         .boxed()
@@ -238,7 +246,7 @@ pub(crate) fn is_untouched(status: &Status) -> bool {
         return false;
     };
     let over_h3 = source.downcast_ref().is_some_and(api_quic::Error::is_untouched);
-    over_h3 || source.downcast_ref().is_some_and(was_not_taken)
+    source.is::<Unsent>() || over_h3 || source.downcast_ref().is_some_and(was_not_taken)
 }
 
 /// Returns true if a request over HTTP/2 was not sent, or the server refused to take it (RFC 9113 §6.8, §8.7).

@@ -148,8 +148,11 @@ impl Table {
 
     /// Records that `from` was asked for this mesh's table and did not send it. Returns true if that is new.
     pub(crate) fn mark_foreign(&mut self, from: &Endpoint) -> bool {
-        let is_listed = self.configured.contains(from) || self.cluster_of(from).is_some();
-        self.routing.is_some() && is_listed && self.foreign.insert(from.clone())
+        self.routing.is_some() && self.is_listed(from) && self.foreign.insert(from.clone())
+    }
+
+    fn is_listed(&self, endpoint: &Endpoint) -> bool {
+        self.configured.contains(endpoint) || self.cluster_of(endpoint).is_some()
     }
 
     /// Drops the table if `endpoint` acted as the active cluster of a mesh that replaced this one. Returns true if so.
@@ -215,6 +218,12 @@ impl Table {
             .as_ref()
             .filter(|_| self.confirmed.contains(endpoint) && !self.is_unplaced(endpoint));
         known.map_or(0, |routing| routing.version)
+    }
+
+    /// Returns the root timeline of the mesh that `endpoint` is expected to serve.
+    pub(crate) fn root_for(&self, endpoint: &Endpoint) -> Option<&str> {
+        let root = self.routing.as_ref()?.root.as_str();
+        (!root.is_empty() && self.is_listed(endpoint)).then_some(root)
     }
 
     pub(crate) fn epoch(&self) -> Option<u64> {

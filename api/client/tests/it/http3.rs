@@ -30,11 +30,11 @@ use crate::{
 };
 
 /// Nothing here takes this long, on a machine however busy.
-const LONG: Duration = Duration::from_secs(20);
+pub const LONG: Duration = Duration::from_secs(20);
 
 /// What the node does with answers over HTTP/3.
 #[derive(Clone)]
-enum Answers {
+pub enum Answers {
     Whole,
     /// Breaks off after the first data.
     Cut,
@@ -43,7 +43,7 @@ enum Answers {
 }
 
 /// A port of this machine, for TCP and UDP.
-async fn port() -> (TcpListener, std::net::UdpSocket) {
+pub async fn port() -> (TcpListener, std::net::UdpSocket) {
     for _ in 0..100 {
         let tcp = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         if let Ok(udp) = std::net::UdpSocket::bind(tcp.local_addr().expect("its address")) {
@@ -55,7 +55,7 @@ async fn port() -> (TcpListener, std::net::UdpSocket) {
 }
 
 /// Serves HTTP/3 on a socket until what it gives back is dropped.
-fn serve(authority: &Authority, fake: &Fake, udp: std::net::UdpSocket, answers: Answers) -> quinn::Endpoint {
+pub fn serve(authority: &Authority, fake: &Fake, udp: std::net::UdpSocket, answers: Answers) -> quinn::Endpoint {
     let transport = config::Transport {
         requests_max: 32,
         ..config::Transport::default()
@@ -128,7 +128,7 @@ async fn answer(
     let _ = send.finish().await;
 }
 
-fn builder(authority: &Authority, addresses: &[SocketAddr]) -> api_client::Builder {
+pub fn builder(authority: &Authority, addresses: &[SocketAddr]) -> api_client::Builder {
     let identity = authority.issue("alice");
     let key = identity.key.serialize_pem();
     let connector = TlsConnect::new(

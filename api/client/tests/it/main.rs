@@ -6,6 +6,7 @@ extern crate meshkit_api_client as api_client;
 mod calls;
 mod fake;
 mod fake_regions;
+mod goaway;
 mod http3;
 mod regions;
 mod released;

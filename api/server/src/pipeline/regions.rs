@@ -73,6 +73,7 @@ impl Pipeline {
         let RequestContext {
             method, caller, head, ..
         } = context;
+        self.check_root(method, &head.headers)?;
         let may_forward = |to: &ClusterId| {
             let view = self.core.handle.view();
             caller.hop.is_none() && *to != self.core.cluster && !routing::addresses(&view.state().mesh, to).is_empty()
@@ -96,6 +97,27 @@ impl Pipeline {
         let forwards = (is_browser || headers::forward(&head.headers)?) && may_cross;
         let active = ClusterId::new(&refusal.problem().active_cluster).ok();
         active.filter(|to| forwards && may_forward(to)).map(Some).ok_or(refusal)
+    }
+
+    /// Refuses a request for the active cluster of another mesh. A region that was founded anew has the same name and keys.
+    fn check_root(&self, method: &Method, headers: &HeaderMap) -> Result<(), Error> {
+        let Some(expected) = headers::text(headers, names::ROOT_TIMELINE)? else {
+            return Ok(());
+        };
+        let own = self.core.handle.view().state().mesh.root_timeline();
+        let is_other_mesh = own.is_some_and(|own| !own.to_string().eq_ignore_ascii_case(expected));
+        if !is_other_mesh || !(method.form == Form::Events || needs_active(method, headers)?) {
+            return Ok(());
+        }
+        let detail = format!(
+            "cannot serve the request: cluster `{}` belongs to another mesh than the one the client knows",
+            self.core.cluster
+        );
+        let hint = "nothing was changed; a rebuilt region needs `replication.follow`. \
+                    If the whole mesh was replaced, delete the client's `<context file>.routing`";
+        Err(Error::new(Code::NotActive, detail)
+            .hint(hint)
+            .with(|problem| problem.field = names::ROOT_TIMELINE.to_owned()))
     }
 
     /// Builds the refusal of a request that names another cluster and cannot be forwarded there.

@@ -4,6 +4,7 @@ mod drill;
 mod fleet;
 mod operator;
 mod partition;
+mod refounded;
 mod refusals;
 mod upgraded;
 mod writer;

@@ -1,0 +1,60 @@
+//! Messages for certificates that are used outside their period of validity.
+
+use std::ops::RangeInclusive;
+
+use api_input::validity::{expired, not_yet_valid};
+use rustls_pki_types::{CertificateDer, UnixTime};
+
+use crate::{ConnectError, Error};
+
+const SERVER_CERTIFICATE: &str = "the node's certificate";
+
+/// Returns the period in which a certificate is valid, in seconds since 1970.
+pub(super) fn period(certificate: &CertificateDer<'_>) -> Option<RangeInclusive<u64>> {
+    let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
+    let ends = [parsed.validity().not_before, parsed.validity().not_after];
+    let [start, end] = ends.map(|time| u64::try_from(time.timestamp()).unwrap_or(0));
+    Some(start..=end)
+}
+
+/// Returns `expired on …` or `is not valid before …`, if the present time is outside `period`.
+pub(super) fn describe_lapse(period: &RangeInclusive<u64>) -> Option<String> {
+    let now = UnixTime::now().as_secs();
+    if now < *period.start() {
+        return Some(not_yet_valid(*period.start(), now));
+    }
+    (now > *period.end()).then(|| expired(*period.end(), now))
+}
+
+/// Replaces the Unix times in a failed handshake by a date. Quinn passes on only the text of rustls' error.
+pub(super) fn with_date(mut error: ConnectError) -> ConnectError {
+    let time_after = |words: &str| error.detail.split_once(words)?.1.split(' ').next()?.parse().ok();
+    let lapse = match ["verification time ", "not valid after ", "not valid before "].map(time_after) {
+        [Some(now), Some(end), _] => expired(end, now),
+        [Some(now), _, Some(start)] => not_yet_valid(start, now),
+        _ => return error,
+    };
+    error.detail = format!("invalid peer certificate: {SERVER_CERTIFICATE} {lapse}");
+    error
+}
+
+/// Returns true if a connection failed because of the dates of a server's certificate.
+pub(crate) fn has_lapsed_server(error: &Error) -> bool {
+    let mut attempts = error.attempts().iter();
+    attempts.any(|attempt| attempt.why.contains(SERVER_CERTIFICATE))
+}
+
+/// Adds the cure to a connection's error, if a server's certificate or the client's `own` is not valid now.
+pub(crate) fn explain(error: Error, own: Option<&RangeInclusive<u64>>) -> Error {
+    if let Some(lapse) = own.and_then(describe_lapse) {
+        let hint = "if this machine's clock is right, renew `cert` with `meshkit-node certs renew`";
+        let detail = format!("; the client certificate {lapse}");
+        return error.with_detail(&detail).with_hint(hint);
+    }
+    if has_lapsed_server(&error) {
+        return error.with_hint(
+            "if this machine's clock is right, renew the node's certificate with `meshkit-node certs renew`",
+        );
+    }
+    error
+}
