@@ -5,11 +5,27 @@ use std::path::PathBuf;
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Parser, Subcommand};
 
+use crate::printing::eprintln;
 use crate::{certs, dev, recover, restore, witness};
 
 /// An input file: `-` is standard input.
 pub fn input_file() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().try_map(api_input::standard::input)
+}
+
+/// An input file that holds a key or token. Prints a warning if every user can read it.
+pub fn secret_file() -> impl TypedValueParser<Value = PathBuf> {
+    input_file().map(|file| {
+        if let Some(warning) = api_input::secret::permission_warning(&file) {
+            eprintln!("meshkit-node: warning: {warning}");
+        }
+        file
+    })
+}
+
+/// A file or directory to write. A leading `~` is expanded.
+pub fn output_path() -> impl TypedValueParser<Value = PathBuf> {
+    PathBufValueParser::new().map(api_input::path::expand)
 }
 
 /// A node of a MeshKit cluster.
@@ -66,7 +82,7 @@ pub enum Command {
         #[arg(long, value_name = "FILE", value_parser = input_file())]
         config: PathBuf,
         /// The file with the token.
-        #[arg(long, value_name = "FILE", value_parser = input_file())]
+        #[arg(long, value_name = "FILE", value_parser = secret_file())]
         token_file: PathBuf,
     },
     /// Run a witness: the third vote on the lease of a mesh with two regions. It stores no mesh data.

@@ -10,6 +10,9 @@
 //!
 //! Start reading at [`run`].
 
+// The standard macros panic if the output is closed: use those of `printing`.
+#![deny(clippy::print_stdout, clippy::print_stderr)]
+
 pub mod audit_log;
 pub mod certs;
 pub mod config;
@@ -18,6 +21,7 @@ pub mod disk;
 mod env;
 pub mod exit;
 mod facts;
+mod folders;
 mod latency;
 pub mod link;
 mod load_pattern;

@@ -119,6 +119,7 @@ pub async fn run(
     let told = manager.as_ref().map(|manager| manager.follow(node.handle().clone()));
     let reloader = reload::Reloader {
         file: file.to_owned(),
+        started: config.clone(),
         config,
         certificates,
         handle: node.handle().clone(),

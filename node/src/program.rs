@@ -101,12 +101,19 @@ fn certs_failure(error: certs::Error) -> Failure {
 }
 
 fn load(file: &Path) -> Result<Config, Failure> {
-    Config::load(file).map_err(|invalid| Failure::new(Exit::Config, format!("invalid configuration\n{invalid}")))
+    let config = Config::load(file)
+        .map_err(|invalid| Failure::new(Exit::Config, format!("invalid configuration\n{invalid}")))?;
+    for setting in config.padded_settings() {
+        eprintln!("meshkit-node: warning: {setting} ends with white space, which is part of the value");
+    }
+    Ok(config)
 }
 
 /// `--check-config`: the configuration, and that the files it names can be used.
 fn check(file: &Path) -> Result<(), Failure> {
     let config = load(file)?;
+    // Reading the files logs the same warnings as a start does.
+    let _levels = logs::start(&config.log, None).map_err(|why| Failure::new(Exit::Failed, why))?;
     production::check_files(&config)?;
     println!(
         "{}: good, for node {} of cluster {} of mesh {}",

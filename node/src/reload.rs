@@ -112,6 +112,8 @@ struct Asked {
 pub struct Reloader {
     /// The configuration file.
     pub file: PathBuf,
+    /// The configuration that the node was started with.
+    pub started: Config,
     /// The configuration in force.
     pub config: Config,
     /// What the listeners and the dialler use.
@@ -162,10 +164,11 @@ impl Reloader {
         let config = match Config::load(&self.file) {
             Ok(config) => config,
             Err(invalid) => {
-                tracing::error!(%file, "not reloaded, everything stays as it was:\n{invalid}");
+                tracing::error!(%file, why = %invalid.one_line(), "not reloaded, everything stays as it was");
                 return;
             }
         };
+        warn_of_restart(&config.changes_needing_restart(&self.started));
         let watched = Watched::of(&config);
         let failed_levels = self.levels.reload(&config.log).err();
         if let Some(why) = &failed_levels {
@@ -238,6 +241,16 @@ impl Reloader {
         };
         let auth = asked.auth && replace().map_err(|why| kept("auth", why)).is_ok();
         (tls, auth)
+    }
+}
+
+/// Logs the changed settings that SIGHUP does not apply, if there are any.
+pub fn warn_of_restart(settings: &[String]) {
+    if !settings.is_empty() {
+        tracing::warn!(
+            settings = settings.join(", "),
+            "changed settings need a restart to take effect"
+        );
     }
 }
 

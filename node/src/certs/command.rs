@@ -13,7 +13,7 @@ use super::identity::Identity;
 use super::issue::{self, Issued};
 use super::statement;
 use super::token::{self, Claims};
-use crate::args::input_file;
+use crate::args::{input_file, output_path, secret_file};
 use crate::config::check::is_id;
 
 /// Certificates, signing keys and tokens.
@@ -86,7 +86,7 @@ pub enum Command {
         #[arg(long, value_parser = input_file())]
         cert: PathBuf,
         /// Its private key; it stays.
-        #[arg(long, value_parser = input_file())]
+        #[arg(long, value_parser = secret_file())]
         key: PathBuf,
         /// Days until it expires; never later than the CA.
         #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=36_500))]
@@ -135,16 +135,16 @@ impl WitnessArgs {
 #[derive(Debug, Args)]
 pub struct AttestArgs {
     /// The attestation authority's private key, made by `certs jwt-key`.
-    #[arg(long, value_parser = input_file())]
+    #[arg(long, value_parser = secret_file())]
     key: PathBuf,
     /// The certificate of the node or witness.
     #[arg(long, value_parser = input_file())]
     cert: PathBuf,
-    /// The statement's lifetime: a number and s, m, h or d.
+    /// The statement's lifetime, such as 1h30m or 30d.
     #[arg(long, default_value = "90d", value_parser = token::parse_ttl)]
     ttl: Duration,
     /// The file to write; `-` is standard output.
-    #[arg(long)]
+    #[arg(long, value_parser = output_path())]
     out: PathBuf,
     /// Replace the file if it is there.
     #[arg(long)]
@@ -155,7 +155,7 @@ pub struct AttestArgs {
 #[derive(Debug, Args)]
 pub struct Output {
     /// Path without extension: `.crt` (or `.pub`) and `.key` are appended. `-` writes both to standard output, the key last.
-    #[arg(long)]
+    #[arg(long, value_parser = output_path())]
     out: PathBuf,
     /// Replace files that are there.
     #[arg(long)]
@@ -169,15 +169,15 @@ pub struct CaFiles {
     #[arg(long = "ca", value_parser = input_file())]
     ca: PathBuf,
     /// The CA's private key, PEM.
-    #[arg(long = "ca-key", value_parser = input_file())]
+    #[arg(long = "ca-key", value_parser = secret_file())]
     ca_key: PathBuf,
 }
 
 /// What goes into a token.
 #[derive(Debug, Args)]
 pub struct TokenArgs {
-    /// The signing key made by `certs jwt-key`.
-    #[arg(long, value_parser = input_file())]
+    /// The signing key: made by `certs jwt-key`, or any P-256, Ed25519 or RSA key in PEM.
+    #[arg(long, value_parser = secret_file())]
     key: PathBuf,
     /// The mesh's id: the token's audience.
     #[arg(long)]
@@ -185,14 +185,17 @@ pub struct TokenArgs {
     /// Whose token it is.
     #[arg(long, required_unless_present = "peer")]
     subject: Option<String>,
-    /// The id of the peer whose token it is: it holds `mesh.peer`, `mesh.observe` to watch its shards, and
-    /// whatever `--scope` says beside.
+    /// The id of the peer whose token it is. The token holds `mesh.peer` and every `--scope`. Without
+    /// `--own-shards-only` it also holds `mesh.observe`, which reads all records and the audit trail.
     #[arg(long, conflicts_with = "subject")]
     peer: Option<String>,
+    /// With `--peer`: grant only `mesh.peer`. Recommended unless the program also routes requests to other peers.
+    #[arg(long, requires = "peer", conflicts_with_all = ["scopes", "subject"])]
+    own_shards_only: bool,
     /// `mesh.read`, `mesh.observe`, `mesh.operate`, `mesh.admin` or, for a peer, `mesh.peer`. Repeat for more.
     #[arg(long = "scope", required_unless_present = "peer")]
     scopes: Vec<String>,
-    /// How long it is good for: a number and s, m, h or d.
+    /// How long it is good for, such as 1h30m or 30d.
     #[arg(long, default_value = "12h", value_parser = token::parse_ttl)]
     ttl: Duration,
     /// The issuer, as in the nodes' `auth.issuer`.
@@ -202,7 +205,7 @@ pub struct TokenArgs {
     #[arg(long, default_value = "")]
     key_id: String,
     /// The file to write, readable by its owner alone; `-` is standard output.
-    #[arg(long)]
+    #[arg(long, value_parser = output_path())]
     out: PathBuf,
     /// Replace the file if it is there.
     #[arg(long)]
@@ -215,6 +218,9 @@ impl TokenArgs {
         let (issuer, key_id) = (self.issuer.clone(), self.key_id.clone());
         if let Some(peer) = &self.peer {
             let mut claims = Claims::of_peer(&mesh, id("peer", peer)?, self.ttl);
+            if !self.own_shards_only {
+                claims.scopes.push("mesh.observe".to_owned());
+            }
             claims.scopes.extend(self.scopes.iter().cloned());
             return Ok(Claims {
                 issuer,

@@ -99,5 +99,6 @@ pub fn key(file: &[u8], path: &Path) -> Result<KeyPair, Error> {
         detail,
     };
     let key = pem::private_key(file).map_err(|problem| content(problem.to_string()))?;
-    KeyPair::try_from(&key).map_err(|error| content(error.to_string()))
+    let unusable = "cannot use the key: it is not ECDSA (P-256, P-384, P-521), Ed25519, or RSA of 2048 bits or more";
+    KeyPair::try_from(&key).map_err(|_| content(unusable.to_owned()))
 }

@@ -110,7 +110,8 @@ fn uri(text: &str) -> Result<SanType, Error> {
 }
 
 fn host_name(host: &str) -> Result<SanType, Error> {
-    if let Ok(address) = IpAddr::from_str(host) {
+    let unbracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+    if let Ok(address) = IpAddr::from_str(unbracketed.unwrap_or(host)) {
         return Ok(SanType::IpAddress(address));
     }
     let valid = !host.is_empty()

@@ -71,6 +71,13 @@ pub fn sign(key_file: &Path, cert_file: &Path, ttl: Duration) -> Result<String, 
             "cannot attest {sub}: it is neither a node nor a witness"
         )));
     }
+    let (Algorithm::ES256, key) = token::signing_key(key_file)? else {
+        return Err(Error::Content {
+            path: key_file.to_owned(),
+            detail: "cannot attest with this key: it is not ECDSA P-256. Make one with `meshkit-node certs jwt-key`"
+                .to_owned(),
+        });
+    };
     let iat = token::now_s()?;
     let statement = Statement {
         aud: AUDIENCE.to_owned(),
@@ -79,12 +86,7 @@ pub fn sign(key_file: &Path, cert_file: &Path, ttl: Duration) -> Result<String, 
         iat,
         exp: iat.saturating_add(ttl.as_secs()),
     };
-    jsonwebtoken::encode(
-        &Header::new(Algorithm::ES256),
-        &statement,
-        &token::signing_key(key_file)?,
-    )
-    .map_err(|error| Error::Crypto {
+    jsonwebtoken::encode(&Header::new(Algorithm::ES256), &statement, &key).map_err(|error| Error::Crypto {
         doing: "signing the statement",
         detail: error.to_string(),
     })

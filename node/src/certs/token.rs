@@ -1,11 +1,13 @@
-//! Tokens: JWTs signed offline (ES256), for development and for whoever has no issuer.
+//! Tokens: JWTs signed offline, for development and for meshes without an identity provider.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+use api_input::duration::{self, ParseError};
+use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, RsaKeyPair};
 use jsonwebtoken::{Algorithm, EncodingKey, Header};
-use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
+use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ED25519, PKCS_RSA_SHA256};
 use serde::Serialize;
 
 use super::identity::Identity;
@@ -53,7 +55,7 @@ pub struct Claims {
 }
 
 impl Claims {
-    /// Of a peer: to heartbeat and acknowledge as it, and to watch what is told of its shards.
+    /// Returns claims with only `mesh.peer`: heartbeats, acknowledgements and a watch of the peer's own shards.
     pub fn of_peer(mesh: &str, peer: &str, ttl: Duration) -> Self {
         let identity = Identity::Peer {
             mesh: mesh.to_owned(),
@@ -61,7 +63,7 @@ impl Claims {
         };
         Self {
             subject: identity.to_string(),
-            scopes: vec![PEER.to_owned(), "mesh.observe".to_owned()],
+            scopes: vec![PEER.to_owned()],
             ttl,
             issuer: "meshkit".to_owned(),
             mesh: mesh.to_owned(),
@@ -100,7 +102,7 @@ pub fn sign(key_file: &Path, claims: &Claims) -> Result<String, Error> {
             claims.mesh
         )));
     }
-    let (key, now) = (signing_key(key_file)?, now_s()?);
+    let ((algorithm, key), now) = (signing_key(key_file)?, now_s()?);
     let mut id = [0_u8; 16];
     aws_lc_rs::rand::fill(&mut id).map_err(|_| Error::Crypto {
         doing: "drawing a token id",
@@ -116,7 +118,7 @@ pub fn sign(key_file: &Path, claims: &Claims) -> Result<String, Error> {
         exp: now.saturating_add(claims.ttl.as_secs()),
         jti: id.iter().map(|byte| format!("{byte:02x}")).collect(),
     };
-    let mut header = Header::new(Algorithm::ES256);
+    let mut header = Header::new(algorithm);
     header.kid = (!claims.key_id.is_empty()).then(|| claims.key_id.clone());
     jsonwebtoken::encode(&header, &body, &key).map_err(|error| Error::Crypto {
         doing: "signing the token",
@@ -124,13 +126,30 @@ pub fn sign(key_file: &Path, claims: &Claims) -> Result<String, Error> {
     })
 }
 
-/// Reads a private key for ES256.
-pub(super) fn signing_key(key_file: &Path) -> Result<EncodingKey, Error> {
-    let pem = files::key(&files::read(key_file)?, key_file)?.serialize_pem();
-    EncodingKey::from_ec_pem(pem.as_bytes()).map_err(|error| Error::Content {
+/// Reads a private key in PKCS #8, SEC1 or PKCS #1. Returns it with the algorithm that nodes expect for its type.
+pub(super) fn signing_key(key_file: &Path) -> Result<(Algorithm, EncodingKey), Error> {
+    let content = |detail: String| Error::Content {
         path: key_file.to_owned(),
-        detail: format!("not an ECDSA private key: {error}"),
-    })
+        detail,
+    };
+    let key = files::key(&files::read(key_file)?, key_file)?;
+    // This is the encoding of the file. `EncodingKey` takes ECDSA only in PKCS #8, and RSA in DER only as PKCS #1.
+    let der = key.serialized_der();
+    if let Ok(ecdsa) = EcdsaKeyPair::from_private_key_der(&ECDSA_P256_SHA256_FIXED_SIGNING, der) {
+        let pkcs8 = ecdsa.to_pkcs8v1().map_err(|error| content(error.to_string()))?;
+        Ok((Algorithm::ES256, EncodingKey::from_ec_der(pkcs8.as_ref())))
+    } else if key.is_compatible(&PKCS_ED25519) {
+        Ok((Algorithm::EdDSA, EncodingKey::from_ed_der(der)))
+    } else if RsaKeyPair::from_der(der).is_ok() {
+        Ok((Algorithm::RS256, EncodingKey::from_rsa_der(der)))
+    } else if key.is_compatible(&PKCS_RSA_SHA256) {
+        let rsa = EncodingKey::from_rsa_pem(key.serialize_pem().as_bytes());
+        Ok((Algorithm::RS256, rsa.map_err(|error| content(error.to_string()))?))
+    } else {
+        Err(content(
+            "cannot sign with this key: its curve is not P-256. Make one with `meshkit-node certs jwt-key`".to_owned(),
+        ))
+    }
 }
 
 /// Returns the time in seconds since 1970.
@@ -145,10 +164,9 @@ fn is_peer(subject: &str, mesh: &str) -> bool {
 
 /// Reads a duration such as `90s`, `15m`, `12h` or `30d`.
 pub fn parse_ttl(text: &str) -> Result<Duration, String> {
-    let ttl = api_input::duration::parse(text)
-        .map_err(|_| format!("{text:?} is not a duration: give a number and s, m, h or d, like 12h"))?;
-    match ttl.as_secs() {
-        1..=315_360_000 => Ok(ttl),
-        _ => Err(format!("{text:?} is not between 1s and 3650d")),
+    match duration::parse(text) {
+        Ok(ttl) if (1..=315_360_000).contains(&ttl.as_secs()) => Ok(ttl),
+        Ok(_) | Err(ParseError::TooLong(_)) => Err(format!("{text:?} is not between 1s and 3650d")),
+        Err(error) => Err(error.to_string()),
     }
 }

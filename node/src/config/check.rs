@@ -15,22 +15,10 @@ const SCOPES: [&str; 5] = ["mesh.read", "mesh.observe", "mesh.operate", "mesh.ad
 pub(super) fn node(_: &Node, _: &Entries<'_>, _: &mut Problems) {}
 
 pub(super) fn mesh(mesh: &Mesh, entries: &Entries<'_>, problems: &mut Problems) {
-    for (key, id) in [("id", &mesh.id), ("cluster", &mesh.cluster)] {
-        if !is_id(id) {
-            let help = "lower-case letters, digits, `.`, `_` and `-`; the first and last a letter or digit";
-            problems.add(
-                &entries.place_of(key),
-                format!("`{key}`: {id:?} is not an id"),
-                Some(help.to_owned()),
-            );
-        }
-    }
-    if !mesh.region.is_empty() && !is_id(&mesh.region) {
-        problems.add(
-            &entries.place_of("region"),
-            format!("`region`: {:?} is not an id", mesh.region),
-            None,
-        );
+    check_id("id", &mesh.id, entries, problems);
+    check_id("cluster", &mesh.cluster, entries, problems);
+    if !mesh.region.is_empty() {
+        check_id("region", &mesh.region, entries, problems);
     }
     let place = entries.place_of("members");
     let mut seen = BTreeSet::new();
@@ -222,13 +210,23 @@ pub(super) fn replication(replication: &Replication, entries: &Entries<'_>, prob
 pub(super) fn attestation(_: &Attestation, _: &Entries<'_>, _: &mut Problems) {}
 
 pub(super) fn witness(witness: &Witness, entries: &Entries<'_>, problems: &mut Problems) {
-    if !is_id(&witness.mesh) {
-        problems.add(
-            &entries.place_of("mesh"),
-            format!("`mesh`: {:?} is not an id", witness.mesh),
-            None,
-        );
+    check_id("mesh", &witness.mesh, entries, problems);
+}
+
+fn check_id(key: &str, id: &str, entries: &Entries<'_>, problems: &mut Problems) {
+    if is_id(id) {
+        return;
     }
+    let meant = id.trim().to_ascii_lowercase();
+    let help = match is_id(&meant) {
+        true => format!("ids are lower-case and have no blanks: write {meant:?}"),
+        false => "use a-z, 0-9, `.`, `_` and `-`; the first and last a letter or digit".to_owned(),
+    };
+    problems.add(
+        &entries.place_of(key),
+        format!("`{key}`: {id:?} is not an id"),
+        Some(help),
+    );
 }
 
 /// Whether `text` is an id: `[a-z0-9]([a-z0-9._-]{0,62}[a-z0-9])?`.
@@ -239,6 +237,14 @@ pub fn is_id(text: &str) -> bool {
         && bytes.first().copied().is_some_and(inner)
         && bytes.last().copied().is_some_and(inner)
         && bytes.iter().all(|&c| inner(c) || matches!(c, b'.' | b'_' | b'-'))
+}
+
+/// Puts an IPv6 host in brackets. Addresses in the configuration must have a port, so the last colon always precedes it.
+pub(super) fn bracketed(address: &str) -> String {
+    match address.rsplit_once(':') {
+        Some((host, port)) if host.parse::<std::net::Ipv6Addr>().is_ok() => format!("[{host}]:{port}"),
+        _ => address.to_owned(),
+    }
 }
 
 /// Splits `host:port`; IPv6 hosts stand in brackets.

@@ -170,7 +170,7 @@ impl<'d> Entries<'d> {
             }
             return None;
         };
-        match T::read(found, rule, problems) {
+        match T::read(found, &rule.for_key(key), problems) {
             Ok(value) => Some(value),
             Err(message) => {
                 problems.add(&found.place, format!("`{key}`: {message}"), None);
@@ -334,6 +334,7 @@ impl<'d> Document<'d> {
 /// The known word nearest to a mistyped one, if any is near enough to be meant: few letters
 /// differ, or only some of its words were left out.
 pub fn nearest<'k>(word: &str, known: &[&'k str]) -> Option<&'k str> {
+    let word = &word.to_ascii_lowercase();
     let allowed = (word.chars().count() / 3).max(2);
     let shortened = |candidate: &str| {
         let words: Vec<_> = candidate.split('_').collect();

@@ -60,7 +60,10 @@ pub(super) fn parse<C>(
         let problem = Problem {
             place,
             message: error.message().to_owned(),
-            help: None,
+            help: error
+                .span()
+                .and_then(|span| syntax_help(text, span.start))
+                .map(str::to_owned),
         };
         invalid(file, text, vec![problem])
     })?;
@@ -78,11 +81,29 @@ pub(super) fn parse<C>(
     }
 }
 
-/// Makes relative paths relative to `base`.
+/// Names a common cause of a syntax error in the line that contains byte `at`.
+fn syntax_help(text: &str, at: usize) -> Option<&'static str> {
+    let start = text.get(..at)?.rfind('\n').map_or(0, |end| end + 1);
+    let line = text.get(start..)?.lines().next()?.split('#').next()?;
+    let value = line.split_once('=').map_or("", |(_, value)| value.trim());
+    if line.contains(['“', '”', '„', '‘', '’']) {
+        Some("the line has typographic quotes; use straight ones (\")")
+    } else if line.contains(['\u{a0}', '\u{200b}', '\u{feff}']) {
+        Some("the line has an invisible character, such as a no-break space; type it again")
+    } else if ["True", "TRUE", "False", "FALSE"].contains(&value) {
+        Some("write true and false in lower case")
+    } else if value != "0" && api_input::duration::parse(value).is_ok() {
+        Some("put a duration in quotes, such as \"1m30s\"")
+    } else {
+        None
+    }
+}
+
+/// Makes relative paths relative to `base`, and expands a leading `~`.
 pub(super) fn resolve<'p>(base: &Path, paths: impl IntoIterator<Item = &'p mut PathBuf>) {
     for path in paths {
         if !path.as_os_str().is_empty() && path.is_relative() {
-            *path = base.join(&path);
+            *path = api_input::path::resolve(base, &path);
         }
     }
 }

@@ -11,6 +11,7 @@ mod misspelt;
 pub mod parts;
 pub mod print;
 pub mod report;
+mod restart;
 pub mod sections;
 pub mod settings;
 pub mod value;
@@ -45,6 +46,11 @@ macro_rules! config {
                         section
                     },
                 )* }
+            }
+
+            /// Returns the settings that differ from `running` and that SIGHUP does not apply, as `section.key`.
+            pub fn changes_needing_restart(&self, running: &Self) -> Vec<String> {
+                [$( restart::changes(stringify!($name), &running.$name, &self.$name) ),*].concat()
             }
 
             /// Calls `visit` with each section's name, documentation, keys, values and arrays.
@@ -107,11 +113,40 @@ impl Config {
         let overrides = Overrides::parse(environment.iter().cloned());
         file::parse(file, text, &overrides, SECTIONS, |document, problems| {
             let bindings = document.places("auth", "binding", "spiffe");
-            let config = Self::read(document, problems);
+            let mut config = Self::read(document, problems);
             check::across(&config, &bindings, problems);
             misspelt::refuse(&environment, &config, problems);
+            config.bracket_addresses();
             config
         })
+    }
+
+    /// Puts IPv6 hosts in brackets, since addresses become parts of URLs.
+    fn bracket_addresses(&mut self) {
+        let members = self
+            .mesh
+            .members
+            .0
+            .iter_mut()
+            .flat_map(|member| [&mut member.raft, &mut member.api]);
+        let advertised = self.api.advertise.iter_mut().chain(&mut self.raft.advertise);
+        for address in members.chain(advertised).chain(&mut self.replication.follow.0) {
+            *address = check::bracketed(address);
+        }
+    }
+
+    /// Returns the settings whose text ends with white space. It is part of the value, and invisible in other messages.
+    pub fn padded_settings(&self) -> Vec<String> {
+        let is_padded = |toml: &str| [" \"", "\\t\"", "\\r\"", "\\n\""].iter().any(|end| toml.ends_with(end));
+        let mut padded = Vec::new();
+        self.each_section(|section| {
+            for (key, value) in section.settings() {
+                if let Some(value) = value.filter(|value| is_padded(value)) {
+                    padded.push(format!("{}.{key} = {value}", section.name()));
+                }
+            }
+        });
+        padded
     }
 
     /// Makes every relative path relative to `base`.

@@ -18,6 +18,31 @@ pub struct Invalid {
     pub problems: Vec<Problem>,
 }
 
+impl Invalid {
+    /// Returns all problems on one line, for the log.
+    pub fn one_line(&self) -> String {
+        let describe = |problem: &Problem| {
+            let place = match &problem.place {
+                Place::File(range) => {
+                    let line = self
+                        .text
+                        .bytes()
+                        .take(range.start)
+                        .filter(|byte| *byte == b'\n')
+                        .count()
+                        + 1;
+                    format!("{}:{line}", self.file.display())
+                }
+                Place::Env(variable) => format!("environment variable {variable}"),
+                Place::Nowhere => self.file.display().to_string(),
+            };
+            let help = problem.help.as_ref().map(|help| format!(" ({help})"));
+            format!("{place}: {}{}", problem.message, help.unwrap_or_default())
+        };
+        self.problems.iter().map(describe).collect::<Vec<_>>().join("; ")
+    }
+}
+
 impl std::error::Error for Invalid {}
 
 impl fmt::Display for Invalid {

@@ -15,9 +15,23 @@ pub struct Rule {
     pub required: bool,
     /// Smallest and largest accepted value (of a number), or length (of a text or list).
     pub bounds: Option<(u64, u64)>,
+    /// The unit of the number in milliseconds, if the key is a duration.
+    pub unit_ms: Option<u64>,
 }
 
 impl Rule {
+    /// Takes the unit of time from the end of a key's name. A rate is not a duration.
+    #[must_use]
+    pub fn for_key(mut self, key: &str) -> Self {
+        self.unit_ms = match key.rsplit_once('_') {
+            Some((stem, _)) if stem.ends_with("_per") => None,
+            Some((_, "ms")) => Some(1),
+            Some((_, "s")) => Some(1_000),
+            _ => None,
+        };
+        self
+    }
+
     /// Limits a number to `min..=max`, or a text or list to as many characters or items.
     #[must_use]
     pub const fn within(mut self, min: u64, max: u64) -> Self {
@@ -31,6 +45,7 @@ pub const fn required() -> Rule {
     Rule {
         required: true,
         bounds: None,
+        unit_ms: None,
     }
 }
 
@@ -39,6 +54,7 @@ pub const fn within(min: u64, max: u64) -> Rule {
     Rule {
         required: false,
         bounds: Some((min, max)),
+        unit_ms: None,
     }
 }
 

@@ -251,3 +251,44 @@ fn renamed_key_is_read_by_its_former_name() {
     let (_, problems) = read("[log]\nverbose = true", &[]);
     assert!(problems[0].contains("unknown key `verbose`"), "{problems:?}");
 }
+
+#[test]
+fn other_spellings_equal_the_plain_value() {
+    for (section, key, typed, plain) in [
+        ("raft", "idle_timeout_ms", "'1m30s'", "90000"),
+        ("raft", "idle_timeout_ms", "'2.5s'", "2500"),
+        ("raft", "idle_timeout_ms", "' 2_500 '", "2500"),
+        ("auth", "session_max_s", "'20m'", "1200"),
+        ("raft", "connections_max", "'99'", "99"),
+        ("raft", "lease_reads", "'TRUE'", "true"),
+        ("log", "level", "'Debug '", "'debug'"),
+        ("api", "listen", "':::7401'", "'[::]:7401'"),
+        ("api", "advertise", "'::1:7401'", "'[::1]:7401'"),
+        ("replication", "follow", "['::1:7411']", "['[::1]:7411']"),
+    ] {
+        let file = |value| parse(&format!("{LEAST}[{section}]\n{key} = {value}\n"), &[]).unwrap();
+        assert_eq!(file(typed), file(plain), "{key} = {typed}");
+        let variable = format!("MESHKIT_{section}__{key}").to_uppercase();
+        let overridden = parse(LEAST, &[(&variable, typed.trim_matches('\''))]).unwrap();
+        assert_eq!(overridden, file(plain), "{variable}={typed}");
+    }
+}
+
+#[test]
+fn unusable_spellings_are_refused_with_the_cause() {
+    for (extra, cause) in [
+        ("[raft]\nwrite_timeout_ms = '15m'", "15m is outside 50 ms to 10 min"),
+        ("[raft]\nconnections_max = '1'", "1 is outside 8 to"),
+        ("[raft]\nsnapshot_bytes_per_s = '30d'", "a whole number is expected"),
+        ("[auth]\nclock_skew_s = '2.5s'", "not a whole number of seconds"),
+        ("[raft]\nwrite_timeout_ms = 5s", "put a duration in quotes"),
+        ("[raft]\nlease_reads = True", "in lower case"),
+        ("[log]\nlevel = “info”", "typographic quotes"),
+        ("[log]\nlevel\u{a0}= 'info'", "no-break space"),
+        ("[RAFT]", "did you mean `[raft]`"),
+        ("region = 'EU-West'", "write \"eu-west\""),
+    ] {
+        let message = refused(extra);
+        assert!(message.contains(cause), "{extra}: {message}");
+    }
+}

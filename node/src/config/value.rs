@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use api_input::duration::{self, ParseError};
 use toml::de::DeValue;
 
 use super::document::{Entries, Found, Problems};
@@ -54,14 +55,37 @@ pub fn kind(value: &DeValue<'_>) -> &'static str {
     }
 }
 
+/// Reads a duration such as `1m30s` as a number of `unit_ms`.
+fn read_duration(text: &str, unit_ms: u64, rule: &Rule) -> Result<u64, String> {
+    let (min, max) = rule.bounds.unwrap_or((0, u64::MAX));
+    let spell = |count: u64| duration::spell_ms(count.saturating_mul(unit_ms));
+    let ms = match duration::parse(text) {
+        Ok(duration) => u64::try_from(duration.as_millis()).ok(),
+        Err(ParseError::TooLong(_)) => None,
+        Err(error) => return Err(error.to_string()),
+    };
+    match ms {
+        Some(ms) if ms % unit_ms != 0 => Err(format!("{text} is not a whole number of seconds")),
+        Some(ms) if (min..=max).contains(&(ms / unit_ms)) => Ok(ms / unit_ms),
+        _ => Err(format!("{text} is outside {} to {}", spell(min), spell(max))),
+    }
+}
+
 impl Setting for u64 {
     fn read(found: &Found<'_>, rule: &Rule, _: &mut Problems) -> Result<Self, String> {
-        let DeValue::Integer(integer) = found.value else {
-            return Err(format!("a whole number is expected here, not {}", kind(found.value)));
+        let value = match found.value {
+            DeValue::Integer(integer) => {
+                let digits = integer.as_str().replace('_', "");
+                i128::from_str_radix(&digits, integer.radix())
+                    .map_err(|_| format!("{digits} is not a whole number this program can hold"))?
+            }
+            DeValue::String(text) => match (text.trim().replace('_', "").parse(), rule.unit_ms) {
+                (Ok(value), _) => value,
+                (Err(_), Some(unit_ms)) => return read_duration(text.trim(), unit_ms, rule),
+                (Err(_), None) => return Err(format!("a whole number is expected here, not {}", quote(text))),
+            },
+            other => return Err(format!("a whole number is expected here, not {}", kind(other))),
         };
-        let digits = integer.as_str().replace('_', "");
-        let value = i128::from_str_radix(&digits, integer.radix())
-            .map_err(|_| format!("{digits} is not a whole number this program can hold"))?;
         let value = Self::try_from(value).map_err(|_| format!("{value} is outside {rule}: it must not be negative"))?;
         bounded(value, &value.to_string(), rule)?;
         Ok(value)
@@ -76,6 +100,10 @@ impl Setting for bool {
     fn read(found: &Found<'_>, _: &Rule, _: &mut Problems) -> Result<Self, String> {
         match found.value {
             DeValue::Boolean(value) => Ok(*value),
+            DeValue::String(text) => {
+                let value = text.trim().to_ascii_lowercase().parse();
+                value.map_err(|_| format!("true or false is expected here, not {}", quote(text)))
+            }
             other => Err(format!("true or false is expected here, not {}", kind(other))),
         }
     }
@@ -115,7 +143,7 @@ impl Setting for PathBuf {
 impl Setting for SocketAddr {
     fn read(found: &Found<'_>, _: &Rule, _: &mut Problems) -> Result<Self, String> {
         let text = text(found)?;
-        text.parse().map_err(|_| {
+        super::check::bracketed(text.trim()).parse().map_err(|_| {
             format!(
                 "{} is not an address to listen on: give IP and port, like \"127.0.0.1:7401\"",
                 quote(text)
@@ -275,9 +303,9 @@ macro_rules! words {
                 let toml::de::DeValue::String(text) = found.value else {
                     return Err(format!("one of {} is expected here", words.join(", ")));
                 };
-                match text.as_ref() {
+                match text.trim().to_ascii_lowercase().as_str() {
                     $( $word => Ok(Self::$variant), )*
-                    other => Err(format!("{other:?} is not one of {}", words.join(", "))),
+                    _ => Err(format!("{text:?} is not one of {}", words.join(", "))),
                 }
             }
 

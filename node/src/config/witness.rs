@@ -5,7 +5,7 @@ use std::path::Path;
 use super::document::{ENV_PREFIX, Entries, Overrides, Problems};
 use super::sections::{Attestation, Log, Tls, Witness};
 use super::settings::Section;
-use super::{Invalid, check, file};
+use super::{Invalid, check, file, restart};
 
 const SECTIONS: &[&str] = &["witness", "tls", "attestation", "log"];
 
@@ -50,6 +50,17 @@ impl WitnessConfig {
             attestation.paths_mut().chain(paths),
         );
         Ok(config)
+    }
+
+    /// Returns the settings that differ from `running` and that SIGHUP does not apply, as `section.key`.
+    pub fn changes_needing_restart(&self, running: &Self) -> Vec<String> {
+        [
+            restart::changes("witness", &running.witness, &self.witness),
+            restart::changes("tls", &running.tls, &self.tls),
+            restart::changes("attestation", &running.attestation, &self.attestation),
+            restart::changes("log", &running.log, &self.log),
+        ]
+        .concat()
     }
 }
 

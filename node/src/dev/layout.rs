@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! <dir>/.meshkit-dev         says that the directory is ours to delete; locked while in use
+//! <dir>/.starting            present until the mesh is ready; the next run then needs no --fresh
 //! <dir>/dev.json             everything a program needs to use the mesh, once it is ready
 //! <dir>/context.toml         the same for the mesh CLI
 //! <dir>/ca.crt, ca.key       the mesh's certificate authority
@@ -12,16 +13,19 @@
 //! <dir>/witness/             witness.toml, witness.crt, witness.key, witness.log, data/
 //! ```
 
-use std::fs::{DirBuilder, File, OpenOptions};
+use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{FlockOperation, flock};
 
 use crate::exit::{Exit, Failure};
+use crate::folders;
 
 const MARKER: &str = ".meshkit-dev";
+
+/// Marks a mesh that never became ready, and so holds no data of its user.
+const STARTING: &str = ".starting";
 
 /// What the marker file says to whoever finds it.
 const MARKER_TEXT: &str = "This directory belongs to `meshkit-node dev`, which deletes it when told --fresh.\n";
@@ -34,7 +38,7 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// Takes the directory into use. It has to be absent or empty, or ours and `fresh` given.
+    /// Takes the directory into use. It has to be absent or empty, or left by a failed start, or ours and `fresh` given.
     pub fn prepare(directory: &Path, fresh: bool) -> Result<Self, Failure> {
         let failed = |doing: &str, error: &io::Error| {
             Failure::new(Exit::Directory, format!("{}: {doing}: {error}", directory.display()))
@@ -42,7 +46,7 @@ impl Layout {
         let marker = directory.join(MARKER);
         if marker.is_file() {
             let held = hold(&marker, directory)?;
-            if !fresh {
+            if !fresh && !directory.join(STARTING).exists() {
                 return Err(Failure::new(
                     Exit::Directory,
                     format!(
@@ -64,11 +68,7 @@ impl Layout {
                 ),
             ));
         }
-        DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(directory)
-            .map_err(|error| failed("cannot be made", &error))?;
+        folders::create(directory).map_err(|error| failed("cannot be made", &error))?;
         let root = directory
             .canonicalize()
             .map_err(|error| failed("cannot be used", &error))?;
@@ -83,7 +83,15 @@ impl Layout {
             .map_err(|error| failed("cannot be written", &error))?;
         drop(file);
         let lock = hold(&marker, &root)?;
+        File::create(root.join(STARTING)).map_err(|error| failed("cannot be written", &error))?;
         Ok(Self { root, _lock: lock })
+    }
+
+    /// Records that the mesh is ready. From now on, only `--fresh` deletes it.
+    pub fn mark_ready(&self) -> Result<(), Failure> {
+        let file = self.file(STARTING);
+        std::fs::remove_file(&file)
+            .map_err(|error| Failure::new(Exit::Directory, format!("cannot remove {}: {error}", file.display())))
     }
 
     /// A file or directory right below the root.
@@ -93,16 +101,12 @@ impl Layout {
 
     /// Makes a directory that only its owner can look into.
     pub fn make(&self, directory: &Path) -> Result<(), Failure> {
-        DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(directory)
-            .map_err(|error| {
-                Failure::new(
-                    Exit::Directory,
-                    format!("{}: cannot be made: {error}", directory.display()),
-                )
-            })
+        folders::create(directory).map_err(|error| {
+            Failure::new(
+                Exit::Directory,
+                format!("{}: cannot be made: {error}", directory.display()),
+            )
+        })
     }
 }
 
@@ -129,7 +133,9 @@ fn hold(marker: &Path, directory: &Path) -> Result<File, Failure> {
 
 fn is_empty(directory: &Path) -> io::Result<bool> {
     match std::fs::read_dir(directory) {
-        Ok(mut entries) => Ok(entries.next().is_none()),
+        Ok(mut entries) => {
+            Ok(entries.all(|entry| entry.is_ok_and(|entry| folders::belongs_to_file_system(&entry.file_name()))))
+        }
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(true),
         Err(error) => Err(error),
     }
@@ -139,7 +145,7 @@ fn empty(directory: &Path, marker: &Path) -> io::Result<()> {
     for entry in std::fs::read_dir(directory)? {
         let entry = entry?;
         let path = entry.path();
-        if path == marker {
+        if path == marker || folders::belongs_to_file_system(&entry.file_name()) {
             continue;
         }
         if entry.file_type()?.is_dir() {
@@ -164,6 +170,7 @@ mod tests {
         std::fs::write(ours.join("left-over"), "x").unwrap();
         let busy = Layout::prepare(&ours, true).unwrap_err();
         assert!(busy.message.contains("running development mesh"), "{busy}");
+        used.mark_ready().unwrap();
         drop(used);
         assert!(Layout::prepare(&ours, false).unwrap_err().message.contains("--fresh"));
         drop(Layout::prepare(&ours, true).unwrap());

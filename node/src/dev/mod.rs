@@ -58,10 +58,10 @@ pub struct Options {
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=8))]
     pub regions: u16,
     /// Fencing for an emergency failover [default: lease with several regions, else manual]
-    #[arg(long, value_name = "HOW")]
+    #[arg(long, value_name = "HOW", ignore_case = true)]
     pub fencing: Option<Fencing>,
-    /// Where everything is kept. Has to be absent or empty, unless --fresh is given.
-    #[arg(long, default_value = "./.meshkit-dev")]
+    /// Where everything is kept. Has to be absent, empty or left by a failed start, unless --fresh is given.
+    #[arg(long, default_value = "./.meshkit-dev", value_parser = crate::args::output_path())]
     pub data_dir: PathBuf,
     /// Node n (from 1) of region r (from 0) listens at this port + 10r + n, and for Raft 100 above that. The witness
     /// listens at this port. 0 picks free ports.
@@ -74,7 +74,7 @@ pub struct Options {
     #[arg(long, requires = "peers", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=65_536))]
     pub shards: u32,
     /// Make the peers report load in this pattern. Without it, a peer's load is its number of shards.
-    #[arg(long, requires = "peers", value_name = "PATTERN")]
+    #[arg(long, requires = "peers", value_name = "PATTERN", ignore_case = true)]
     pub load: Option<LoadPattern>,
     /// Delete what an earlier development mesh left in the directory.
     #[arg(long)]
@@ -163,6 +163,7 @@ pub async fn run(options: &Options) -> Result<(), Failure> {
         credentials: &credentials,
         fleet: spec,
     };
+    layout.mark_ready()?;
     told.write(&layout)?;
     told.print();
 

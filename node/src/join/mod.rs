@@ -37,12 +37,14 @@ impl Joining {
     pub fn read(config: &Config, file: &Path) -> Result<Self, Failure> {
         let wrong = |why: String| Failure::new(Exit::Config, format!("{}: {why}", file.display()));
         let size = std::fs::metadata(file).map_err(|error| wrong(error.to_string()))?.len();
-        if size > TOKEN_BYTES_MAX as u64 {
+        // UTF-16 takes two bytes for each character.
+        if size > 2 * TOKEN_BYTES_MAX as u64 {
             return Err(wrong(format!("is {size} bytes long, so it is no join token")));
         }
         let bytes = std::fs::read(file).map_err(|error| wrong(error.to_string()))?;
         let text = api_input::text::decode(&bytes).map_err(|error| wrong(error.to_string()))?;
-        let token = JoinToken::decode(&text).map_err(|why| wrong(format!("join_token_invalid: {why}")))?;
+        let token = JoinToken::decode(api_input::secret::token(&text))
+            .map_err(|why| wrong(format!("join_token_invalid: {why}")))?;
         let secret = token
             .secret_bytes()
             .map_err(|why| wrong(format!("join_token_invalid: {why}")))?;

@@ -56,7 +56,10 @@ impl Attestation {
     pub fn expiry_warning(&self, now_s: u64) -> Option<String> {
         let own = Statement::read_unverified(&self.0.load().own)?;
         match own.exp.saturating_sub(now_s) {
-            0 => Some(format!("the attestation statement has expired. {REMEDY}")),
+            0 => Some(format!(
+                "the attestation statement {}. {REMEDY}",
+                describe_expired(&own)
+            )),
             left if left < own.exp.saturating_sub(own.iat) / 5 => Some(format!(
                 "the attestation statement expires within {} h. {REMEDY}",
                 left.div_ceil(3_600)
@@ -85,7 +88,7 @@ impl Attestation {
             None => "is not signed by an authority in `attestation.authority_files`",
             Some(statement) if statement.sub != identity.uri => "is for another identity",
             Some(statement) if key.as_ref() != Some(&statement.key_sha256) => "is for another key",
-            Some(statement) if statement.exp <= now_s => "has expired",
+            Some(statement) if statement.exp <= now_s => &describe_expired(&statement),
             Some(_) => return Ok(()),
         };
         Err(format!("the attestation statement of {} {why}. {REMEDY}", identity.uri))
@@ -124,10 +127,14 @@ impl Policy {
     }
 }
 
+fn describe_expired(statement: &Statement) -> String {
+    format!("has expired (valid until {})", api_input::validity::date(statement.exp))
+}
+
 fn read_statement(file: &Path) -> Result<Bytes, String> {
     let bytes = std::fs::read(file).map_err(|error| error.to_string())?;
     let text = api_input::text::decode(&bytes).map_err(|error| error.to_string())?;
-    let signed = text.trim().as_bytes();
+    let signed = api_input::secret::token(&text).as_bytes();
     // The content is sent to other machines, so a key or token that was named by mistake must not pass.
     Statement::read_unverified(signed)
         .ok_or("not an attestation statement. Sign one with `meshkit-node certs attest`")?;

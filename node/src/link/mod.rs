@@ -40,9 +40,8 @@ pub trait QuicDial: Send + Sync + 'static {
 pub(crate) fn check_certificate(identity: &PeerIdentity, now_s: u64) -> Result<(), String> {
     let uri = &identity.uri;
     if identity.has_expired(now_s) {
-        return Err(format!(
-            "the certificate of {uri} has expired. Renew it with `meshkit-node certs renew`"
-        ));
+        let why = crate::tls::expiry::describe_expired(identity.not_after_s.unwrap_or_default());
+        return Err(format!("the certificate of {uri} {why}"));
     }
     if identity.standing.is_withdrawn() {
         return Err(format!(

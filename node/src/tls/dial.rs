@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use api_input::duration::spell;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use rustls::pki_types::ServerName;
@@ -13,8 +14,8 @@ use tokio_rustls::TlsConnector;
 
 use raft::env::{BoxStream, ConnInfo, Dial, PeerIdentity, Purpose, Target, Transport};
 
-use super::Certificates;
 use super::standing::Side;
+use super::{Certificates, expiry};
 use crate::certs::identity::Identity;
 use crate::config::check::host_and_port;
 use crate::link::QuicDial;
@@ -47,9 +48,8 @@ impl TlsDial {
             Purpose::Raft => current.dial_raft.clone(),
             Purpose::Api => current.dial_api.clone(),
             Purpose::Link if self.certificates.not_after() < SystemTime::now() => {
-                return Err(denied(
-                    "this node's certificate has expired. Renew it with `meshkit-node certs renew`",
-                ));
+                let why = expiry::describe_expired(self.certificates.not_after_s());
+                return Err(denied(&format!("this node's certificate {why}")));
             }
             Purpose::Link => current.dial_link.clone(),
         };
@@ -59,7 +59,11 @@ impl TlsDial {
         let stream = TlsConnector::from(config).connect(name, stream).await;
         let stream = stream.map_err(|error| match error.get_ref().and_then(|inner| inner.downcast_ref()) {
             Some(rustls::Error::General(why)) if to.purpose == Purpose::Link => denied(why),
-            _ => error,
+            Some(refusal) => match expiry::describe_error(refusal) {
+                Some(why) => io::Error::new(error.kind(), format!("the certificate of {} {why}", to.address)),
+                None => error,
+            },
+            None => error,
         })?;
         let identity = self
             .certificates
@@ -123,7 +127,7 @@ impl Dial for TlsDial {
                 Ok(connected) => connected,
                 Err(_) => Err(io::Error::new(
                     io::ErrorKind::TimedOut,
-                    format!("no connection to {} within {:?}", to.address, self.timeout),
+                    format!("no connection to {} within {}", to.address, spell(self.timeout)),
                 )),
             }
         }

@@ -2,15 +2,39 @@
 
 use std::time::{Duration, SystemTime};
 
+use api_input::validity;
 use aws_lc_rs::digest::{SHA256, digest};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+use rustls::CertificateError;
 use rustls::pki_types::CertificateDer;
 use statemachine::audit::fingerprint;
 use statemachine::cluster::MemberKey;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
+
+/// The cure for a certificate that expires.
+pub(super) const RENEW: &str = "Renew it with `meshkit-node certs renew`";
+
+/// Completes "the certificate …" with date and cure. The text does not change over time, so repeated errors stay equal.
+pub(crate) fn describe_expired(not_after_s: u64) -> String {
+    format!("has expired (valid until {}). {RENEW}", validity::date(not_after_s))
+}
+
+/// Completes "the certificate …" with date and cure, if `error` is about its period of validity.
+pub(super) fn describe_error(error: &rustls::Error) -> Option<String> {
+    match error {
+        rustls::Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. }) => {
+            Some(describe_expired(not_after.as_secs()))
+        }
+        rustls::Error::InvalidCertificate(CertificateError::NotValidYetContext { not_before, .. }) => Some(format!(
+            "is not valid before {}. Check the clocks of this machine and of the one that issued it",
+            validity::date(not_before.as_secs())
+        )),
+        _ => None,
+    }
+}
 
 /// What a certificate is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -184,13 +184,15 @@ async fn handshake(
     incoming: quinn::Incoming,
     settings: Arc<quinn::ServerConfig>,
 ) -> io::Result<Ready> {
+    // The handshake validates this address. An address after a migration may not be validated yet.
+    let peer = incoming.remote_address();
     let connection = incoming.accept_with(settings)?.await?;
     let chain = api_quic::peer_certificates(&connection);
     let identity = certificates
         .admit(Side::Accepted, Some(&chain), current)
         .inspect_err(|_| connection.close(quinn::VarInt::from_u32(0x10c), b"no identity"))?;
     let info = ConnInfo {
-        peer: connection.remote_address(),
+        peer,
         identity,
         transport: Some(Label::H3),
         tls: true,

@@ -16,10 +16,12 @@ pub(super) struct NodeKey {
 }
 
 impl NodeKey {
-    /// Takes a P-256 key in PKCS #8.
-    pub(super) fn new(leaf: &[u8], pkcs8: &[u8]) -> Result<Self, String> {
-        let key = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, pkcs8)
-            .map_err(|error| format!("has to be an ECDSA P-256 key in PKCS #8: {error}"))?;
+    /// Takes a P-256 key in PKCS #8 or SEC1.
+    pub(super) fn new(leaf: &[u8], der: &[u8]) -> Result<Self, String> {
+        let key = EcdsaKeyPair::from_private_key_der(&ECDSA_P256_SHA256_ASN1_SIGNING, der).map_err(|_| {
+            "cannot use the key: it is not ECDSA P-256, which signatures of the audit trail need. Make one with \
+             `meshkit-node certs node` or `openssl ecparam -name prime256v1 -genkey`"
+        })?;
         Ok(Self {
             leaf: Bytes::copy_from_slice(leaf),
             key,

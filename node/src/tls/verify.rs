@@ -10,6 +10,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
+use super::expiry;
 use crate::certs::identity::{self, Identity};
 
 /// Accepts nodes of our own mesh and cluster whose certificate one of our authorities signed. For a link it accepts the
@@ -69,13 +70,10 @@ impl NodeVerifier {
         };
         let why = match self.verify_signed(leaf, intermediates, now) {
             Ok(()) => return Ok(()),
-            Err(Error::InvalidCertificate(CertificateError::Expired | CertificateError::ExpiredContext { .. })) => {
-                "has expired. Renew it with `meshkit-node certs renew`".to_owned()
-            }
             Err(Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature)) => {
                 "is not signed by an authority in `tls.ca_file`. Issue it with this mesh's CA".to_owned()
             }
-            Err(error) => format!("cannot be used: {error}"),
+            Err(error) => expiry::describe_error(&error).unwrap_or_else(|| format!("cannot be used: {error}")),
         };
         Err(format!("the certificate of {found} {why}"))
     }

@@ -42,8 +42,10 @@ pub struct Options {
 pub async fn run(options: &Options) -> Result<(), Failure> {
     let (mut stop, signal) = (signals::Stop::listen()?, signals::Reload::listen()?);
     let invalid = |why: String| Failure::new(Exit::Config, why);
-    let config = load(&options.config).map_err(invalid)?;
+    let config =
+        WitnessConfig::load(&options.config).map_err(|why| invalid(format!("invalid configuration\n{why}")))?;
     let mesh = MeshId::new(&config.witness.mesh).map_err(|error| invalid(error.to_string()))?;
+    let levels = logs::start(&config.log, None).map_err(|why| Failure::new(Exit::Failed, why))?;
     let watched = watched(&config);
     let identity = Identity::Witness { mesh: mesh.to_string() };
     let certificates = Certificates::load(&config.tls, identity).map_err(|error| invalid(error.to_string()))?;
@@ -53,7 +55,6 @@ pub async fn run(options: &Options) -> Result<(), Failure> {
         println!("{}: good, for the witness of mesh {mesh}", options.config.display());
         return Ok(());
     }
-    let levels = logs::start(&config.log, None).map_err(|why| Failure::new(Exit::Failed, why))?;
     let store = Arc::new(StateFile::open(&config.witness.data_dir)?);
     let address = config.witness.listen;
     let listen = TlsListen::bind(address, Door::Api, certificates.clone(), &config.tls).await;
@@ -84,10 +85,6 @@ pub async fn run(options: &Options) -> Result<(), Failure> {
     }
 }
 
-fn load(file: &Path) -> Result<WitnessConfig, String> {
-    WitnessConfig::load(file).map_err(|invalid| format!("invalid configuration\n{invalid}"))
-}
-
 fn watched(config: &WitnessConfig) -> Group {
     Group::of(
         [
@@ -110,15 +107,17 @@ struct Reloader {
 impl Reloader {
     /// Runs until it is dropped.
     async fn run(mut self, file: &Path, mut signal: signals::Reload) {
+        let started = self.config.clone();
         let mut warnings = tokio::time::interval(WARN_EVERY);
         loop {
             tokio::select! {
-                () = signal.asked() => match load(file) {
+                () = signal.asked() => match WitnessConfig::load(file) {
                     Ok(config) => {
+                        reload::warn_of_restart(&config.changes_needing_restart(&started));
                         (self.watched, self.config) = (watched(&config), config);
                         self.reload();
                     }
-                    Err(why) => tracing::error!(%why, "configuration not reloaded"),
+                    Err(invalid) => tracing::error!(why = %invalid.one_line(), "configuration not reloaded"),
                 },
                 () = tokio::time::sleep(Duration::from_millis(self.config.tls.reload_interval_ms)) => {
                     if self.watched.settled() {

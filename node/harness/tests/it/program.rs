@@ -1,11 +1,24 @@
 //! `meshkit-node` by itself: configuration, data directory, exit codes.
 
+mod keys;
+mod process;
+mod saved_files;
+
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use node_harness::{Output, Programs, Running, wait_until};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+#[track_caller]
+fn assert_mentions(message: &str, parts: &[&str]) {
+    for part in parts {
+        assert!(message.contains(part), "{part}: {message}");
+    }
+}
 
 /// A directory with a CA, a node's certificate, a signing key and a configuration.
 struct Lone {
@@ -54,20 +67,65 @@ impl Lone {
         self.programs.node(arguments).expect_code(code).unwrap()
     }
 
-    /// Runs the node until `said` stands in its log, then kills it.
-    fn boot_until(&self, said: &str) {
-        let log = self.path("log");
+    /// Runs a command line in the directory, which is also the home directory.
+    fn run_line(&self, line: &str, code: i32) -> Output {
+        let home = self.directory.path();
+        let output = self
+            .programs
+            .run("meshkit-node", line.split(' '), &[("HOME", home.as_os_str())], home);
+        output.expect_code(code).unwrap()
+    }
+
+    /// Runs `--check-config`, and returns its standard error.
+    fn check(&self, code: i32) -> String {
+        self.run_line("--check-config --config node.toml", code).stderr
+    }
+
+    fn command(&self, line: &str) -> Command {
         let mut command = self.programs.command("meshkit-node");
-        command.args(["--config", &self.path("node.toml")]);
+        command.args(line.split(' ')).current_dir(self.directory.path());
+        command.env("HOME", self.directory.path()).stdin(Stdio::null());
         command
-            .stdin(Stdio::null())
+    }
+
+    /// Starts a command line with its standard error in the file `log`.
+    fn start(&self, line: &str) -> Running {
+        let mut command = self.command(line);
+        command
             .stdout(Stdio::null())
-            .stderr(fs::File::create(&log).unwrap());
-        let running = Running::start(command).unwrap();
-        let text = || fs::read_to_string(&log).unwrap();
-        wait_until(Duration::from_secs(20), said, || text().contains(said))
-            .unwrap_or_else(|e| panic!("{e}\n{}", text()));
-        drop(running);
+            .stderr(fs::File::create(self.path("log")).unwrap());
+        Running::start(command).unwrap()
+    }
+
+    fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.path(name)).unwrap()
+    }
+
+    fn replace(&self, name: &str, from: &str, to: &str) {
+        let text = self.read(name);
+        assert!(text.contains(from), "{from}: {text}");
+        fs::write(self.path(name), text.replace(from, to)).unwrap();
+    }
+
+    fn configure_witness(&self) {
+        self.run_line(
+            "certs witness --ca ca.crt --ca-key ca.key --mesh m --host [::1] --out witness",
+            0,
+        );
+        let text = "[witness]\nmesh = 'm'\nlisten = '127.0.0.1:0'\ndata_dir = '~/votes'\n\
+                    [tls]\nca_file = '~/ca.crt'\ncert_file = 'witness.crt'\nkey_file = 'witness.key'\n";
+        fs::write(self.path("witness.toml"), text).unwrap();
+    }
+
+    fn wait_for_log(&self, text: &str) {
+        wait_until(PATIENCE, text, || self.read("log").contains(text))
+            .unwrap_or_else(|error| panic!("{error}\n{}", self.read("log")));
+    }
+
+    /// Runs the node until its log contains `text`, then kills it.
+    fn boot_until(&self, text: &str) {
+        let _node = self.start("--config node.toml");
+        self.wait_for_log(text);
     }
 
     /// Runs a node that is expected to refuse to start.
