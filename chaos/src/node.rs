@@ -316,7 +316,7 @@ pub(crate) fn authenticator(cluster: &str) -> Result<Authenticator, Box<dyn Erro
     let peers = Binding {
         matches: peer_uri("*"),
         subject: String::new(),
-        scopes: vec!["mesh.peer".to_owned(), "mesh.observe".to_owned()],
+        scopes: vec!["mesh.peer".to_owned()],
     };
     let config = AuthConfig {
         bindings: (1..=CLIENTS).map(binding).chain([peers]).collect(),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use api_server::ports::Refusals;
+use api_server::ports::{AuthFailure, Refusals};
 use api_server::{Parts, Server};
 use controllers::RefusalLog;
 use raft::{Endpoint, Fatal, Handle, Identity};
@@ -458,5 +458,11 @@ impl Refusals for RefusalSink {
             files.note(refusal.clone());
         }
         self.trail.note(refusal);
+    }
+
+    fn note_auth_failure(&self, failure: AuthFailure) {
+        if let Some(files) = &self.files {
+            files.note_auth_failure(&failure);
+        }
     }
 }

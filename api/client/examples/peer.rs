@@ -1,7 +1,8 @@
 //! A data-plane peer that logs what it does with its shards.
 //!
 //! Register the peer, then run this with its id as the argument, the environment of `mesh`, and the peer's own token
-//! (`meshkit-node certs token --peer rs-peer`). It hands its shards over and exits on SIGTERM, on Ctrl-C, or after ten minutes.
+//! (`meshkit-node certs token --peer rs-peer --own-shards-only`).
+//! It hands its shards over and exits on SIGTERM, on Ctrl-C, or after ten minutes.
 
 #![allow(clippy::print_stdout, reason = "it is what an example does")]
 

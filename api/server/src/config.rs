@@ -31,6 +31,10 @@ pub struct Limits {
     /// How much of `requests_in_flight_max`, `long_polls_max` and `watches_max` one principal may have, in percent; over it,
     /// requests get `rate_limited`.
     pub principal_share_percent: u32,
+    /// Size of each of two reserves on top of those three limits, in percent: one for all principals, one for admins.
+    pub reserve_percent: u32,
+    /// Signature checks per second and address on connections that have just sent a bad token. 0 means no limit.
+    pub auth_retries_per_second_max: u32,
     /// How many requests a second one principal may send to this node; no limit where 0. Over it, requests get
     /// `rate_limited`.
     pub requests_per_second_max: u64,
@@ -70,6 +74,8 @@ impl Default for Limits {
             requests_in_flight_max: 4096,
             requests_in_flight_anonymous_max: 256,
             principal_share_percent: 50,
+            reserve_percent: 5,
+            auth_retries_per_second_max: 100,
             requests_per_second_max: 50_000,
             requests_burst_max: 100_000,
             long_polls_max: 1024,

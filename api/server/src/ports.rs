@@ -4,6 +4,7 @@ mod replication;
 
 use std::{
     io,
+    net::{IpAddr, SocketAddr},
     sync::Arc,
     time::{Duration, SystemTime},
 };
@@ -12,7 +13,7 @@ use api_quic::quinn;
 use futures::future::BoxFuture;
 use raft::env::ConnInfo;
 use statemachine::{
-    MeshState, NamespaceId, PeerId, Refusal, Rejection,
+    MeshState, NamespaceId, NodeId, PeerId, Refusal, Rejection,
     load::{Loads, Snapshots},
     presence::{Heard, Known, MassSilence, Report},
     rebalance::control::Explanation,
@@ -37,6 +38,32 @@ pub trait QuicListen: Send + 'static {
 pub trait Refusals: Send + Sync + 'static {
     /// Takes one refusal. Must not block; may count instead of keep when there are too many.
     fn note(&self, refusal: Refusal);
+
+    /// Takes one failed authentication. Must not block, and must not replicate it: the caller is unknown.
+    fn note_auth_failure(&self, failure: AuthFailure);
+}
+
+/// A request whose credential was missing, refused or throttled. Contains no secret.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AuthFailure {
+    /// Time of the refusal, in milliseconds since 1970.
+    pub wall_ms: u64,
+    /// The refusing node.
+    pub node: NodeId,
+    /// The client's address.
+    pub address: SocketAddr,
+    /// The client's IPv4 address or IPv6 /64 network.
+    pub source: IpAddr,
+    /// The requested action, such as `peers.drain`.
+    pub action: &'static str,
+    /// The error code of the response.
+    pub code: &'static str,
+    /// The reason given in the response.
+    pub detail: String,
+    /// The request id.
+    pub request_id: String,
+    /// `h1`, `h2` or `h3`.
+    pub transport: &'static str,
 }
 
 /// What this node hears of peers while it leads.

@@ -1,7 +1,11 @@
 //! One line of the files: a JSON object with its `kind` in front. The names are those of the API.
 
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+
+use api_server::ports::AuthFailure;
 use serde::{Deserialize, Serialize};
-use statemachine::{Recorded, Refusal, Revision};
+use statemachine::{NodeId, Recorded, Refusal, Revision};
 
 use super::files::{Last, read_position};
 
@@ -49,6 +53,25 @@ enum Line<'a> {
         code: &'a str,
         request_id: &'a str,
         transport: &'a str,
+        node: String,
+    },
+    #[serde(rename_all = "camelCase")]
+    AuthFailure {
+        at: String,
+        address: SocketAddr,
+        action: &'a str,
+        code: &'a str,
+        detail: &'a str,
+        request_id: &'a str,
+        transport: &'a str,
+        node: String,
+    },
+    AuthFailureSummary {
+        at: String,
+        since: String,
+        source: String,
+        failures: u64,
+        codes: &'a BTreeMap<&'static str, u64>,
         node: String,
     },
     #[serde(rename_all = "camelCase")]
@@ -124,6 +147,50 @@ pub(super) fn refusal(refusal: &Refusal, out: &mut Vec<u8>) {
         request_id,
         transport,
         node: node.to_string(),
+    };
+    write(&line, out);
+}
+
+/// Writes one failed authentication.
+pub(super) fn auth_failure(failure: &AuthFailure, out: &mut Vec<u8>) {
+    let line = Line::AuthFailure {
+        at: api_records::time(failure.wall_ms).to_string(),
+        address: failure.address,
+        action: failure.action,
+        code: failure.code,
+        detail: &failure.detail,
+        request_id: &failure.request_id,
+        transport: failure.transport,
+        node: failure.node.to_string(),
+    };
+    write(&line, out);
+}
+
+/// Failed authentications that got no line of their own.
+#[derive(Debug)]
+pub(super) struct FailureSummary {
+    pub(super) node: NodeId,
+    pub(super) first_wall_ms: u64,
+    pub(super) last_wall_ms: u64,
+    /// Counts by error code.
+    pub(super) codes: BTreeMap<&'static str, u64>,
+}
+
+impl FailureSummary {
+    pub(super) fn failures(&self) -> u64 {
+        self.codes.values().sum()
+    }
+}
+
+/// Writes the summary of one source, or of all unnamed sources if `source` is `None`.
+pub(super) fn auth_failure_summary(source: Option<IpAddr>, summary: &FailureSummary, out: &mut Vec<u8>) {
+    let line = Line::AuthFailureSummary {
+        at: api_records::time(summary.last_wall_ms).to_string(),
+        since: api_records::time(summary.first_wall_ms).to_string(),
+        source: source.map_or_else(|| "other".to_owned(), |source| source.to_string()),
+        failures: summary.failures(),
+        codes: &summary.codes,
+        node: summary.node.to_string(),
     };
     write(&line, out);
 }

@@ -5,6 +5,7 @@
 //! disk does not take them, the node goes on, and they are caught up with from history. What history no longer has, is a
 //! line that says so.
 
+mod auth_failures;
 mod files;
 mod line;
 #[cfg(test)]
@@ -16,6 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use api_server::ports::AuthFailure;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
@@ -25,6 +27,7 @@ use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::sync::{broadcast, mpsc};
 use tokio_util::task::AbortOnDropHandle;
 
+use auth_failures::AuthFailures;
 pub use files::{Files, Last};
 
 /// Refusals on their way to the files; further ones are counted.
@@ -41,10 +44,16 @@ const REPLAY_PAUSE: Duration = Duration::from_millis(500);
 #[derive(Clone, Debug)]
 pub struct Sink {
     refusals: mpsc::Sender<Refusal>,
+    auth_failures: Arc<AuthFailures>,
     suppressed: Arc<AtomicU64>,
 }
 
 impl Sink {
+    /// Takes one failed authentication, without waiting for the disk.
+    pub fn note_auth_failure(&self, failure: &AuthFailure) {
+        self.auth_failures.note(failure);
+    }
+
     /// Takes one refusal. Never waits: what finds no room is counted.
     pub fn note(&self, refusal: Refusal) {
         if self.refusals.try_send(refusal).is_err() {
@@ -89,11 +98,13 @@ impl Log {
         let suppressed = Arc::new(AtomicU64::new(0));
         let sink = Sink {
             refusals,
+            auth_failures: Arc::default(),
             suppressed: Arc::clone(&suppressed),
         };
         let writer = Writer {
             log: self,
             handle,
+            auth_failures: Arc::clone(&sink.auth_failures),
             suppressed,
             errors,
             revision,
@@ -108,6 +119,7 @@ impl Log {
 struct Writer {
     log: Log,
     handle: Handle,
+    auth_failures: Arc<AuthFailures>,
     suppressed: Arc<AtomicU64>,
     errors: Counter,
     revision: Gauge,
@@ -161,6 +173,7 @@ impl Writer {
             if !behind {
                 tokio::select! {
                     Ok(()) = reseeded.changed() => work.behind = true,
+                    () = writer.auth_failures.ready() => {}
                     unit = units.recv() => match unit {
                         Ok(unit) => work.units.push(unit),
                         Err(RecvError::Lagged(_)) => work.behind = true,
@@ -242,11 +255,12 @@ impl Writer {
             let view = self.handle.view();
             more = catch_up(&view, &mut last, &mut lines).map_err(|error| error.to_string())?;
         }
+        let auth_failures = self.auth_failures.drain(&mut lines);
         if !lines.is_empty()
             && let Err(error) = self.log.files.append(&lines)
         {
             // Records are read again from history; refusals are nowhere else, but for the batch that is committed.
-            let lost = suppressed + work.refusals.len() as u64;
+            let lost = suppressed + auth_failures + work.refusals.len() as u64;
             self.suppressed.fetch_add(lost, Ordering::Relaxed);
             return Err(error.to_string());
         }

@@ -153,7 +153,7 @@ pub struct Peer {
 }
 
 impl Peer {
-    /// Of this id, whose credential the client holds: with `mesh.peer`, and `mesh.observe` to follow its shards.
+    /// Creates the peer with this id. The client's credential must name it, and needs only `mesh.peer`.
     pub fn new(client: Client, id: &str, duty: Arc<dyn Duty>) -> Self {
         Self::over(Arc::new(ClientWire::new(client)), id, duty)
     }

@@ -1,9 +1,30 @@
 //! What a credential's list of scopes comes to, for the subject that it names.
 
-use proto::methods::Scope;
+use proto::methods::{Method, Scope};
 use statemachine::{MeshId, PeerId};
 
-use super::peer_identity;
+use super::{Principal, peer_identity};
+use crate::limits::permits::PermitHolder;
+
+/// Actions of other scopes that `mesh.peer` includes. The SDK probes clusters with `auth.can-i`.
+/// The watch is confined to the peer's own shards when it opens.
+const PEER_ACTIONS: [&str; 3] = ["shards.watch", "auth.can-i", "auth.actions"];
+
+impl Principal {
+    /// Returns true if the caller may call the method, at least for its own records.
+    pub(crate) fn may_call(&self, method: &Method) -> bool {
+        self.holds(method.scope) || self.holds(Scope::Peer) && PEER_ACTIONS.contains(&method.action.as_str())
+    }
+}
+
+impl<'a> From<&'a Principal> for PermitHolder<'a> {
+    fn from(principal: &'a Principal) -> Self {
+        Self {
+            subject: &principal.subject,
+            is_admin: principal.holds(Scope::Admin),
+        }
+    }
+}
 
 /// What a caller is granted.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

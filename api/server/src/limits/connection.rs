@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use super::{
     activity::{Activity, ActivityGuard},
+    auth_throttle::Probation,
     permits::QuotaPermit,
 };
 use crate::config::Deadlines;
@@ -16,6 +17,7 @@ use crate::config::Deadlines;
 pub(crate) struct Connection {
     pub(crate) info: ConnInfo,
     pub(crate) activity: Arc<Activity>,
+    pub(crate) probation: Probation,
     /// Its part of its address's share, until it has carried an authenticated request.
     anonymous: Mutex<Option<QuotaPermit<IpAddr>>>,
 }
@@ -35,6 +37,7 @@ impl Connection {
         Self {
             info,
             activity: Activity::new(),
+            probation: Probation::default(),
             anonymous: Mutex::new(anonymous),
         }
     }

@@ -14,6 +14,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::{Error, Limits};
 
+/// Number of principals that it takes to fill a reserve.
+const RESERVE_SHARES: usize = 8;
+
 /// Limits the number of permits per key. Stores only keys that hold a permit.
 pub(crate) struct Quota<K> {
     most: usize,
@@ -106,34 +109,80 @@ pub(crate) struct PermitPools {
     anonymous: Arc<Semaphore>,
 }
 
+/// The configured permits, and two reserves on top of them. The reserves are used only while `all` is exhausted.
 struct Pool {
     all: Arc<Semaphore>,
+    /// Counts a principal's permits, including those from the reserves.
     shares: Arc<Quota<String>>,
+    admin_reserve: Reserve,
+    general_reserve: Reserve,
+}
+
+/// Permits of which each principal gets only a few.
+struct Reserve {
+    all: Arc<Semaphore>,
+    shares: Arc<Quota<String>>,
+}
+
+/// The principal that asks for a permit.
+#[derive(Clone, Copy)]
+pub(crate) struct PermitHolder<'a> {
+    pub(crate) subject: &'a str,
+    pub(crate) is_admin: bool,
 }
 
 /// A permit from one of the pools, released on drop.
 pub(crate) struct Permit {
     _share: Option<QuotaPermit<String>>,
+    _reserve_share: Option<QuotaPermit<String>>,
     _permit: OwnedSemaphorePermit,
 }
 
-impl Pool {
-    fn new(all: usize, percent: u32) -> Self {
-        let share = all.saturating_mul(usize::try_from(percent).unwrap_or(100)) / 100;
+impl Reserve {
+    /// Rounds `size` up to whole shares.
+    fn new(size: usize) -> Self {
+        let share = size.div_ceil(RESERVE_SHARES);
         Self {
-            all: Arc::new(Semaphore::new(all)),
-            shares: Quota::new(share.max(1)),
+            all: Arc::new(Semaphore::new(share * RESERVE_SHARES)),
+            shares: Quota::new(share),
         }
     }
 
-    /// A permit within the principal's share and the whole.
-    fn take(&self, principal: &str, what: &str, retry_after_ms: u32) -> Result<Permit, Error> {
-        let share = self.shares.take_of(principal, what, retry_after_ms)?;
-        let permit = Arc::clone(&self.all)
-            .try_acquire_owned()
-            .map_err(|_| full(&format!("too many {what} are under way at this node"), retry_after_ms))?;
+    fn take(&self, subject: &str) -> Option<(OwnedSemaphorePermit, QuotaPermit<String>)> {
+        let share = self.shares.take(subject.to_owned())?;
+        Some((Arc::clone(&self.all).try_acquire_owned().ok()?, share))
+    }
+}
+
+impl Pool {
+    fn new(all: usize, limits: &Limits) -> Self {
+        let share = all.saturating_mul(limits.principal_share_percent as usize) / 100;
+        let reserve = all.saturating_mul(limits.reserve_percent as usize).div_ceil(100);
+        Self {
+            all: Arc::new(Semaphore::new(all)),
+            shares: Quota::new(share.max(1)),
+            admin_reserve: Reserve::new(reserve),
+            general_reserve: Reserve::new(reserve),
+        }
+    }
+
+    /// Returns a permit within the principal's share.
+    fn take(&self, holder: PermitHolder<'_>, what: &str, retry_after_ms: u32) -> Result<Permit, Error> {
+        let share = self.shares.take_of(holder.subject, what, retry_after_ms)?;
+        let (permit, reserve_share) = match Arc::clone(&self.all).try_acquire_owned() {
+            Ok(permit) => (permit, None),
+            Err(_) => {
+                let admin_reserve = holder.is_admin.then_some(&self.admin_reserve);
+                let mut reserves = admin_reserve.into_iter().chain([&self.general_reserve]);
+                let (permit, share) = reserves
+                    .find_map(|reserve| reserve.take(holder.subject))
+                    .ok_or_else(|| full(&format!("too many {what} are under way at this node"), retry_after_ms))?;
+                (permit, Some(share))
+            }
+        };
         Ok(Permit {
             _share: Some(share),
+            _reserve_share: reserve_share,
             _permit: permit,
         })
     }
@@ -147,11 +196,10 @@ fn full(detail: &str, retry_after_ms: u32) -> Error {
 
 impl PermitPools {
     pub(crate) fn new(limits: &Limits) -> Self {
-        let percent = limits.principal_share_percent;
         Self {
-            requests: Pool::new(limits.requests_in_flight_max, percent),
-            long_polls: Pool::new(limits.long_polls_max, percent),
-            watches: Pool::new(limits.watches_max, percent),
+            requests: Pool::new(limits.requests_in_flight_max, limits),
+            long_polls: Pool::new(limits.long_polls_max, limits),
+            watches: Pool::new(limits.watches_max, limits),
             anonymous: Arc::new(Semaphore::new(limits.requests_in_flight_anonymous_max)),
         }
     }
@@ -160,24 +208,24 @@ impl PermitPools {
     ///
     /// # Errors
     /// `rate_limited` where the caller's share is used up, `resource_exhausted` where all permits are taken.
-    pub(crate) fn request(&self, principal: &str) -> Result<Permit, Error> {
-        self.requests.take(principal, "requests", 100)
+    pub(crate) fn request(&self, holder: PermitHolder<'_>) -> Result<Permit, Error> {
+        self.requests.take(holder, "requests", 100)
     }
 
     /// A permit for a long poll.
     ///
     /// # Errors
     /// As [`PermitPools::request`].
-    pub(crate) fn long_poll(&self, principal: &str) -> Result<Permit, Error> {
-        self.long_polls.take(principal, "long polls", 1_000)
+    pub(crate) fn long_poll(&self, holder: PermitHolder<'_>) -> Result<Permit, Error> {
+        self.long_polls.take(holder, "long polls", 1_000)
     }
 
     /// A permit for a watch.
     ///
     /// # Errors
     /// As [`PermitPools::request`].
-    pub(crate) fn watch(&self, principal: &str) -> Result<Permit, Error> {
-        self.watches.take(principal, "watches", 1_000)
+    pub(crate) fn watch(&self, holder: PermitHolder<'_>) -> Result<Permit, Error> {
+        self.watches.take(holder, "watches", 1_000)
     }
 
     /// Returns a permit for work without a principal: health checks, and discarding refused bodies.
@@ -190,6 +238,7 @@ impl PermitPools {
             permit.map_err(|_| full("too many requests without a credential are under way at this node", 100))?;
         Ok(Permit {
             _share: None,
+            _reserve_share: None,
             _permit: permit,
         })
     }
@@ -212,19 +261,45 @@ mod tests {
         assert!(shares.held.lock().is_empty());
     }
 
+    /// Takes permits until one is refused.
+    fn exhaust(pool: &Pool, subject: &str, is_admin: bool) -> (Vec<Permit>, Code) {
+        let mut held = Vec::new();
+        loop {
+            match pool.take(PermitHolder { subject, is_admin }, "requests", 100) {
+                Ok(permit) => held.push(permit),
+                Err(error) => return (held, error.code()),
+            }
+        }
+    }
+
     #[test]
-    fn one_principal_leaves_room_for_others() {
-        let permits = PermitPools::new(&Limits {
-            requests_in_flight_max: 4,
-            principal_share_percent: 50,
-            ..Limits::default()
-        });
-        let _held = [permits.request("a").unwrap(), permits.request("a").unwrap()];
-        let refused = permits.request("a").err().unwrap();
-        assert_eq!(refused.code(), Code::RateLimited);
-        assert!(refused.is_retryable() && refused.problem().retry_after_ms > 0);
-        let _others = [permits.request("b").unwrap(), permits.request("c").unwrap()];
-        assert_eq!(permits.request("d").err().unwrap().code(), Code::ResourceExhausted);
+    fn reserves_do_not_change_the_share_of_one_principal() {
+        for (all, principal_share_percent, share) in [(4096, 50, 2048), (4096, 100, 4096), (1, 50, 1), (2, 100, 2)] {
+            let limits = Limits {
+                principal_share_percent,
+                ..Limits::default()
+            };
+            for is_admin in [false, true] {
+                let pool = Pool::new(all, &limits);
+                let (held, code) = exhaust(&pool, "a", is_admin);
+                assert_eq!((held.len(), code), (share, Code::RateLimited));
+                let _second = exhaust(&pool, "b", is_admin);
+                assert!(!exhaust(&pool, "c", false).0.is_empty());
+            }
+        }
+    }
+
+    #[test]
+    fn admin_reserve_outlasts_any_number_of_other_principals() {
+        let pool = Pool::new(4096, &Limits::default());
+        // The second round shows that all permits were released.
+        for _ in 0..2 {
+            let held: Vec<_> = (0..11).map(|n| exhaust(&pool, &n.to_string(), false).0).collect();
+            let counts: Vec<_> = held.iter().map(Vec::len).collect();
+            assert_eq!(counts, [2048, 2048, 26, 26, 26, 26, 26, 26, 26, 26, 0]);
+            let (admin, code) = exhaust(&pool, "admin", true);
+            assert_eq!((admin.len(), code), (26, Code::ResourceExhausted));
+        }
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Per-principal token-bucket rate limiter.
+//! Token-bucket rate limiter, keyed by principal or address.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -23,11 +23,15 @@ pub(crate) struct RateLimiter {
 
 impl RateLimiter {
     pub(crate) fn new(limits: &Limits) -> Self {
-        let per_second = limits.requests_per_second_max;
+        Self::with_rate(limits.requests_per_second_max, limits.requests_burst_max)
+    }
+
+    /// Returns a limiter with this rate for each key. A rate of 0 means no limit.
+    pub(super) fn with_rate(per_second: u64, burst: u32) -> Self {
         Self {
             each: Duration::from_nanos(1_000_000_000_u64.checked_div(per_second).unwrap_or(0)),
             per_second,
-            burst: limits.requests_burst_max.max(1),
+            burst: burst.max(1),
             full_at: Mutex::new(HashMap::new()),
         }
     }
@@ -37,22 +41,27 @@ impl RateLimiter {
     /// # Errors
     /// `rate_limited`, saying when there is one again.
     pub(crate) fn take(&self, principal: &str, now: Instant) -> Result<(), Error> {
+        self.try_take(principal, now)
+            .map_err(|wait| self.refusal(principal, wait))
+    }
+
+    /// Takes one token from a key's bucket, or returns the time until it has one.
+    pub(super) fn try_take(&self, key: &str, now: Instant) -> Result<(), Duration> {
         if self.each.is_zero() {
             return Ok(());
         }
         let size = self.each.saturating_mul(self.burst);
         let mut all = self.full_at.lock();
-        let full_at = match all.get(principal) {
+        let full_at = match all.get(key) {
             Some(full_at) => (*full_at).max(now),
             None => now,
         };
         let taken = full_at + self.each;
         let over = taken.saturating_duration_since(now + size);
         if !over.is_zero() {
-            drop(all);
-            return Err(self.refusal(principal, over));
+            return Err(over);
         }
-        if let Some(known) = all.get_mut(principal) {
+        if let Some(known) = all.get_mut(key) {
             *known = taken;
             return Ok(());
         }
@@ -60,9 +69,9 @@ impl RateLimiter {
             // Who has a full bucket is as good as unknown.
             all.retain(|_, full_at| *full_at > now);
         }
-        // Where everybody is busy, one more goes uncounted: they are authenticated, and shares bound them still.
+        // If the table is still full, the key goes uncounted. The concurrency limits still apply.
         if all.len() < PRINCIPALS_MAX {
-            all.insert(principal.to_owned(), taken);
+            all.insert(key.to_owned(), taken);
         }
         Ok(())
     }

@@ -126,6 +126,8 @@ pub(crate) struct Metrics {
     pub(crate) downgrades: Family<DowngradeLabels, Counter>,
     pub(crate) forwarded: Counter,
     pub(crate) forged: Counter,
+    pub(crate) auth_failures: Counter,
+    pub(crate) auth_throttled: Counter,
     pub(crate) replayed: Counter,
     pub(crate) panics: Panics,
     /// Backups that ended, by `whole` or not.
@@ -188,6 +190,8 @@ impl Metrics {
             downgrades: Family::default(),
             forwarded: Counter::default(),
             forged: Counter::default(),
+            auth_failures: Counter::default(),
+            auth_throttled: Counter::default(),
             replayed: Counter::default(),
             panics: Panics::new(Counter::default()),
             backups: Family::default(),
@@ -237,11 +241,7 @@ impl Metrics {
             "Requests carried to the leader for their callers",
             metrics.forwarded.clone(),
         );
-        registry.register(
-            "forged_forwarding_headers",
-            "Forwarding headers thrown away because their sender is no member node",
-            metrics.forged.clone(),
-        );
+        metrics.register_authentication(registry);
         registry.register(
             "replayed",
             "Retries answered from their first attempt",
@@ -274,6 +274,24 @@ impl Metrics {
         );
         metrics.register_watches(registry);
         metrics
+    }
+
+    fn register_authentication(&self, registry: &mut Registry) {
+        registry.register(
+            "forged_forwarding_headers",
+            "Forwarding headers thrown away because their sender is no member node",
+            self.forged.clone(),
+        );
+        registry.register(
+            "auth_failures",
+            "Requests whose credential was missing or refused",
+            self.auth_failures.clone(),
+        );
+        registry.register(
+            "auth_throttled",
+            "Requests refused before the signature check because their address sent too many bad tokens",
+            self.auth_throttled.clone(),
+        );
     }
 
     fn register_watches(&self, registry: &mut Registry) {

@@ -58,6 +58,7 @@ async fn a_client_that_never_reads_over_h2_loses_its_connection_and_nobody_else_
     let mut config = Config::default();
     config.limits.requests_in_flight_max = 2;
     config.limits.principal_share_percent = 100;
+    config.limits.reserve_percent = 0;
     config.deadlines.write_ms = 3_000;
     let world = World::new(1, config).await;
     let mut good = h1(&world, None).await;

@@ -910,3 +910,14 @@ async fn a_large_snapshot_comes_in_pieces() {
     assert!(pieces > 2, "{pieces}");
     assert_eq!(seen, expected);
 }
+
+#[tokio::test]
+async fn kinds_and_ids_match_in_any_case() {
+    let world = World::one().await;
+    world.register("p1").await;
+    for path in ["watch?kinds=Peer&id=P1", "peers:watch?id=P1%20"] {
+        let mut events = Events::of(&world, 1, &format!("/meshkit/{path}&snapshot=true")).await;
+        assert_eq!(events.happens().await.name, "begun");
+        assert_eq!(events.happens().await.data["snapshot"]["items"][0]["peer"]["id"], "p1");
+    }
+}

@@ -13,7 +13,7 @@ use http_body_util::{BodyExt, Full};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use meshkit_api_server::{
     AuthConfig, Authenticator, Binding, Config, JwtConfig, Parts, Server,
-    ports::{Alarm, Beat, NodeFacts, Pause, Presence, Refusals},
+    ports::{Alarm, AuthFailure, Beat, NodeFacts, Pause, Presence, Refusals},
 };
 use parking_lot::Mutex;
 use raft::{
@@ -52,13 +52,17 @@ pub struct Node {
     pub serving: Option<tokio::task::JoinHandle<()>>,
 }
 
-/// Keeps refusals.
+/// Keeps refusals and failed authentications.
 #[derive(Default)]
-pub struct Noted(pub Mutex<Vec<Refusal>>);
+pub struct Noted(pub Mutex<Vec<Refusal>>, pub Mutex<Vec<AuthFailure>>);
 
 impl Refusals for Noted {
     fn note(&self, refusal: Refusal) {
         self.0.lock().push(refusal);
+    }
+
+    fn note_auth_failure(&self, failure: AuthFailure) {
+        self.1.lock().push(failure);
     }
 }
 

@@ -88,6 +88,12 @@ section! {
         /// How many percent of `requests_in_flight_max`, `long_polls_max` and `watches_max` one principal can
         /// have; over it, its requests get `rate_limited`.
         principal_share_percent: u64 = 50_u64 => within(1, 100);
+        /// Size of each of two reserves on top of those three limits, in percent: one for all principals,
+        /// one for admins. A principal gets at most an eighth of a reserve. 0: no reserves.
+        reserve_percent: u64 = 5_u64 => within(0, 100);
+        /// Signature checks per second and address on connections that have just sent a bad token. Further
+        /// unknown tokens on those connections get `rate_limited`. 0: no limit.
+        auth_retries_per_second_max: u64 = 100_u64 => within(0, 1_000_000);
         /// How many requests a second one principal can send to this node; over it, requests get
         /// `rate_limited`, and the audit trail says so. 0: as many as the shares allow.
         requests_per_second_max: u64 = 50_000_u64 => within(0, 1_000_000_000);

@@ -67,7 +67,8 @@ impl SimulationRequest {
         let without = message.without.iter().map(|id| peer("without", id));
         let move_time_ms = length_ms("moveTime", message.move_time)?.unwrap_or(MOVE_TIME_MS);
         if !MOVE_TIMES_MS.contains(&move_time_ms) {
-            let why = format!("within {} ms to {} ms", MOVE_TIMES_MS.start(), MOVE_TIMES_MS.end());
+            let [min, max] = [*MOVE_TIMES_MS.start(), *MOVE_TIMES_MS.end()].map(api_input::duration::spell_ms);
+            let why = format!("must be between {min} and {max}");
             return Err(Error::invalid("moveTime", why));
         }
         check_ceiling(message.moved_permille_max)?;

@@ -21,7 +21,7 @@ use super::{
 /// Often enough for a busy machine: a peer is suspected after five seconds.
 const EVERY: Duration = Duration::from_millis(700);
 
-/// The credential of a peer, as the development mesh's own key signs it.
+/// Returns a token with only `mesh.peer`, signed with the development mesh's key.
 pub fn token(mesh: &Mesh, peer: &str) -> String {
     let key = dev_file(mesh, "jwt.key");
     let out = dev_file(mesh, &format!("peer-{peer}.jwt"));
@@ -30,6 +30,7 @@ pub fn token(mesh: &Mesh, peer: &str) -> String {
     let arguments = [
         "certs", "token", "--key", key, "--mesh", id, "--peer", peer, "--out", out_text, "--force",
     ];
+    let arguments = arguments.into_iter().chain(["--own-shards-only"]);
     Programs::find().unwrap().node(arguments).ok().unwrap();
     std::fs::read_to_string(out).unwrap().trim().to_owned()
 }

@@ -137,6 +137,35 @@ fn each_node_keeps_the_trail_in_files_without_gap_or_repeat() {
 }
 
 #[test]
+fn failed_authentication_is_in_the_file_without_the_token_and_peers_cannot_read_the_trail() {
+    let options = Options {
+        nodes: 1,
+        ..Options::default()
+    };
+    let mesh = Mesh::start(options).unwrap();
+    let token = super::peers::token(&mesh, "p1");
+    let with_token = |token: &str| caller(&mesh, 1, Wire::H2, "read").bearer(token);
+    with_token(&token)
+        .call("ListAuditRecords", json!({}))
+        .refused("scope_missing");
+    // The SDK's probe of other clusters.
+    with_token(&token).call("CanI", json!({ "what": "mesh.read" })).ok();
+
+    let refused = with_token(&format!("{token}A")).call("ListPeers", json!({}));
+    let id = refused.refused("unauthenticated").str("requestId").to_owned();
+    let find = || {
+        lines(&files_of(&mesh, 1))
+            .into_iter()
+            .find(|line| line["requestId"] == id)
+    };
+    let line = wait_for(SOON, "the failure in the file", find).unwrap();
+    assert_eq!([&line["kind"], &line["action"]], ["authFailure", "peers.list"]);
+    assert!(line["address"].as_str().unwrap().starts_with("127."), "{line}");
+    assert!(token.split('.').all(|part| !line.to_string().contains(part)), "{line}");
+    mesh.stop().unwrap();
+}
+
+#[test]
 fn an_export_verifies_without_the_mesh_and_tail_shows_the_same() {
     let often = "MESHKIT_RETENTION__AUDIT_CHECKPOINT_INTERVAL_MS".to_owned();
     let mesh = Mesh::start(Options {

@@ -1,4 +1,4 @@
-//! SDK peers that were configured with region 0 only. Records every start and stop of a shard.
+//! SDK peers that were configured with region 0 only and hold only `mesh.peer`. Records every start and stop of a shard.
 
 use std::{
     collections::BTreeMap,
@@ -15,7 +15,11 @@ use node_harness::{Regions, wait_until};
 use tokio::task::JoinSet;
 
 use super::operator::run;
-use crate::e2e::{moves::as_peer, wire::runtime, world::SOON};
+use crate::e2e::{
+    peers::token,
+    wire::runtime,
+    world::{SOON, client},
+};
 
 type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
@@ -44,7 +48,9 @@ impl Fleet {
                 0,
                 &format!("peers register {id} --endpoint 127.0.0.1:1 --label tier=edge"),
             );
-            let wire = Arc::new(ClientWire::new(as_peer(regions.region(0), id)));
+            let token = token(regions.region(0), id).into();
+            let client = client(regions.region(0), "read").with_token(&token).unwrap();
+            let wire = Arc::new(ClientWire::new(client));
             let peer = Peer::over(wire, id, log.clone());
             peers.spawn_on(peer.run(std::future::pending()), runtime().handle());
         }

@@ -1,0 +1,69 @@
+//! Throttles and audits failed authentications.
+
+use http::{header, request::Parts as Head};
+use tokio::time::Instant;
+
+use super::{Pipeline, access_log::Exchange, authenticate::Caller};
+use crate::{
+    Error,
+    limits::{connection::Connection, permits::client_network},
+    ports::AuthFailure,
+};
+
+/// Maximum length of an audited reason, which can quote a name from a certificate.
+const DETAIL_CHARS_MAX: usize = 256;
+
+impl Pipeline {
+    /// Authenticates the caller, unless the connection is throttled. Reports a failure for the node's audit files.
+    pub(super) async fn authenticate_or_audit(
+        &self,
+        exchange: &mut Exchange,
+        connection: &Connection,
+        head: &mut Head,
+    ) -> Result<Caller, Error> {
+        if let Err(error) = self.throttle_signature_check(connection, head) {
+            self.core.metrics.auth_throttled.inc();
+            self.audit_auth_failure(exchange, &error);
+            return Err(error);
+        }
+        let result = self.authenticate(exchange, &connection.info, head).await;
+        // A retryable error, such as a session lookup without a quorum, is no verdict on the credential.
+        if let Err(error) = &result
+            && !error.is_retryable()
+        {
+            self.core.metrics.auth_failures.inc();
+            self.audit_auth_failure(exchange, error);
+            // A forwarding node sends the requests of all its clients over one connection.
+            if !exchange.forwarded && head.headers.contains_key(header::AUTHORIZATION) {
+                connection.probation.start(Instant::now());
+            }
+        }
+        result
+    }
+
+    fn throttle_signature_check(&self, connection: &Connection, head: &Head) -> Result<(), Error> {
+        let (core, now) = (&self.core, Instant::now());
+        if connection.probation.is_running(now)
+            && core
+                .auth
+                .needs_signature_check(&head.headers, core.clock.wall_ms() / 1000)
+        {
+            self.auth_throttle.take(connection.info.peer, now)?;
+        }
+        Ok(())
+    }
+
+    fn audit_auth_failure(&self, exchange: &Exchange, error: &Error) {
+        self.core.refusals.note_auth_failure(AuthFailure {
+            wall_ms: self.core.clock.wall_ms(),
+            node: self.core.handle.node(),
+            address: exchange.address,
+            source: client_network(exchange.address),
+            action: exchange.method.map_or(exchange.other, |method| method.action.as_str()),
+            code: error.code().as_str(),
+            detail: error.problem().detail.chars().take(DETAIL_CHARS_MAX).collect(),
+            request_id: exchange.request_id.clone(),
+            transport: exchange.transport,
+        });
+    }
+}
