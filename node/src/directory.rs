@@ -10,9 +10,8 @@
 mod filling;
 
 use std::collections::BTreeMap;
-use std::fs::{DirBuilder, File, OpenOptions};
+use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use aws_lc_rs::digest;
@@ -25,6 +24,7 @@ pub use self::filling::Filling;
 use crate::certs::files::{self, Secrecy};
 use crate::config::Config;
 use crate::exit::{Exit, Failure};
+use crate::folders;
 
 /// First line of the marker file; behind it comes the version of [`Format::Directory`].
 const HEADER: &str = "meshkit-data-directory ";
@@ -179,8 +179,7 @@ fn disk(path: &Path, doing: &str, error: &io::Error) -> Failure {
 /// Creates a data directory if it is missing, and locks it until the returned file is dropped.
 pub(crate) fn lock(path: &Path) -> Result<File, Failure> {
     // Records and the audit trail are for those who hold a scope, not for everybody on the machine.
-    let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
-    made.map_err(|error| disk(path, "cannot be made", &error))?;
+    folders::create(path).map_err(|error| disk(path, "cannot be made", &error))?;
     let mut file = OpenOptions::new()
         .read(true)
         .write(true)

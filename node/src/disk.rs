@@ -36,7 +36,7 @@ pub trait Disk: Send + Sync + 'static {
     /// Bytes that the reserve holds now.
     fn reserved_bytes(&self) -> u64;
 
-    /// Makes the reserve this large; 0 gives its space back.
+    /// Makes the reserve this large; 0 gives its space back. A large reserve may take several calls.
     ///
     /// # Errors
     /// There is no room, or the disk fails. The reserve is then as it was, or gone.
@@ -70,7 +70,7 @@ impl Disk for DataDisk {
     }
 
     fn reserved_bytes(&self) -> u64 {
-        ballast::length(&self.ballast)
+        ballast::reserved_bytes(&self.ballast)
     }
 
     fn reserve(&self, bytes: u64) -> io::Result<()> {

@@ -78,6 +78,7 @@ pub fn run(options: &Options, config: &Config) -> Result<(), Failure> {
         "The other nodes are on the list of removed ones, and refused. Grow the cluster again with new nodes, under new \
          numbers and with empty data directories: `mesh members invite`."
     );
+    println!("Revocations among the lost writes must be repeated: check `mesh auth revocations`.");
     if standing.has_other_clusters {
         print_fenced(&config.mesh.cluster);
     }

@@ -100,6 +100,8 @@ pub fn run(options: &Options, config: &Config) -> Result<(), Failure> {
              one. Do not run restore there."
         );
     }
+    println!("All browser sessions have ended.");
+    println!("Revocations made after the backup are lost: check `mesh auth revocations` and repeat them.");
     if is_fenced {
         print_fenced(&config.mesh.cluster);
     }

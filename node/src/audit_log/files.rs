@@ -2,18 +2,18 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use statemachine::{Hash, Position, Revision, TimelineId};
 
 use super::line;
+use crate::folders;
 
 const PREFIX: &str = "audit-";
 const SUFFIX: &str = ".jsonl";
 /// For the node's user alone: the lines say who did what.
 const FILE_MODE: u32 = 0o600;
-const DIRECTORY_MODE: u32 = 0o700;
 
 /// The record that was written last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,10 +42,7 @@ impl Files {
     /// # Errors
     /// The directory or a file in it cannot be read or written.
     pub fn open(directory: &Path, file_bytes_max: u64, files_max: usize) -> io::Result<(Self, Option<Last>)> {
-        fs::DirBuilder::new()
-            .recursive(true)
-            .mode(DIRECTORY_MODE)
-            .create(directory)?;
+        folders::create(directory)?;
         let mut numbers = Vec::new();
         for entry in fs::read_dir(directory)? {
             let name = entry?.file_name();
@@ -138,6 +135,7 @@ impl Files {
             .open(self.path(number))?;
         self.numbers.push(number);
         self.open = Some((file, 0));
+        folders::sync(&self.directory)?;
         self.let_go()
     }
 

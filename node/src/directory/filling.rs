@@ -11,6 +11,7 @@ use super::{Marker, disk, fresh, lock, read_marker, refused, write_marker};
 use crate::certs::files::{self, Secrecy};
 use crate::config::Config;
 use crate::exit::Failure;
+use crate::folders;
 
 /// Says that a restore was begun and not finished.
 const UNFINISHED: &str = "RESTORING";
@@ -55,7 +56,7 @@ impl Filling {
         for entry in std::fs::read_dir(path).map_err(unreadable)? {
             let entry = entry.map_err(unreadable)?;
             let name = entry.file_name();
-            if name == "LOCK" || name == UNFINISHED || name == BEGINNING {
+            if name == "LOCK" || name == UNFINISHED || name == BEGINNING || folders::belongs_to_file_system(&name) {
                 continue;
             }
             // A node that was killed when it first started leaves that much, and nothing else.
@@ -169,6 +170,26 @@ mod tests {
         );
         Filling::begin(&config).unwrap().done().unwrap();
         assert!(DataDirectory::open(&config).unwrap().marker().founder);
+    }
+
+    #[test]
+    fn fresh_volume_counts_as_empty_and_keeps_its_lost_and_found() {
+        let users: [fn(&Config); 3] = [
+            |config| drop(DataDirectory::init(config).unwrap()),
+            |config| drop(DataDirectory::open(config).unwrap()),
+            |config| {
+                drop(Filling::begin(config).unwrap());
+                Filling::begin(config).unwrap().done().unwrap();
+            },
+        ];
+        for take_into_use in users {
+            let dir = tempfile::tempdir().unwrap();
+            let salvaged = dir.path().join("lost+found/#12");
+            std::fs::create_dir_all(&salvaged).unwrap();
+            take_into_use(&config(dir.path()));
+            DataDirectory::open_existing(&config(dir.path())).unwrap();
+            assert!(salvaged.exists());
+        }
     }
 
     #[test]

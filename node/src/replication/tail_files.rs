@@ -2,9 +2,9 @@
 //!
 //! The replicated state holds the original, so nothing waits for these files. The node never removes them.
 
-use std::fs::{DirBuilder, File, OpenOptions};
+use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -12,6 +12,8 @@ use proto::v1;
 use statemachine::seed::Tail;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
+
+use crate::folders;
 
 const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_AFTER: Duration = Duration::from_secs(30);
@@ -78,10 +80,7 @@ fn begin(path: &Path) -> io::Result<Option<File>> {
     if path.try_exists()? {
         return Ok(None);
     }
-    DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(path.with_file_name(""))?;
+    folders::create(&path.with_file_name(""))?;
     OpenOptions::new()
         .write(true)
         .create(true)

@@ -25,15 +25,6 @@ impl StateFile {
     /// Creates the directory if it is missing, and locks it.
     pub fn open(data_dir: &Path) -> Result<Self, Failure> {
         let lock = directory::lock(data_dir)?;
-        // A new directory must survive a power loss, like the votes in it.
-        File::open(data_dir.join(".."))
-            .and_then(|parent| parent.sync_all())
-            .map_err(|error| {
-                Failure::new(
-                    Exit::Disk,
-                    format!("cannot sync the parent of {}: {error}", data_dir.display()),
-                )
-            })?;
         Ok(Self {
             path: data_dir.join("WITNESS"),
             write_error: SetOnce::new(),
