@@ -1,5 +1,6 @@
 //! The one thing the rest of a node holds of consensus.
 
+mod change;
 mod foresee;
 mod health;
 mod liveness;

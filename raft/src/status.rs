@@ -1,6 +1,7 @@
 //! What a node knows of its cluster's consensus at the moment.
 
 pub(crate) mod serving;
+mod stall;
 mod trouble;
 pub(crate) mod watchdog;
 
@@ -131,6 +132,8 @@ pub struct Status {
     pub introduced: bool,
     /// Why nothing can be committed, and what to do; `None` as long as `quorum.ok`, and before there is a cluster.
     pub trouble: Option<Trouble>,
+    /// Set on a leader that cannot commit despite `quorum.ok`, because a voter that it needs is still catching up.
+    pub stall: Option<Trouble>,
     /// Set when this node has stopped itself.
     pub fatal: Option<Fatal>,
 }

@@ -126,6 +126,18 @@ async fn voter_that_is_being_rebuilt_is_named_with_its_progress() {
 }
 
 #[tokio::test]
+async fn status_says_that_nothing_commits_if_an_answering_voter_cannot_count() {
+    let mut status = records::status();
+    status.quorum = false;
+    status.nodes[1].rebuild = Some(Rebuild::default());
+    let server = Fake::default();
+    server.says("GetStatus", [Reply::ok(&status)]);
+    let ran = mesh(&server, "status").await;
+    let line = "none: nothing can be committed, although 2 of 3 voters answer; node 2 is being rebuilt";
+    assert!(ran.exit == 1 && ran.out.contains(line), "{}", ran.out);
+}
+
+#[tokio::test]
 async fn disarming_says_which_and_why() {
     let node = node();
     let ran = mesh(&node, "alarms disarm 3 nospace --reason grown --ticket OPS-9").await;

@@ -11,7 +11,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use openraft::async_runtime::watch::WatchReceiver;
 use statemachine::NodeId;
 use tokio::time::{Instant, sleep};
 
@@ -56,14 +55,6 @@ impl Handle {
                 judged => return judged,
             }
         }
-    }
-
-    /// Who votes; while a change is under way, who will once it is through.
-    fn voters(&self) -> BTreeSet<u64> {
-        let metrics = self.node.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let sets = metrics.membership_config.membership().get_joint_config();
-        sets.last().cloned().unwrap_or_default()
     }
 }
 

@@ -2,16 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use std::time::Duration;
-
 use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
 use statemachine::{NodeId, Stamp, cluster};
 use tokio::time::{Instant, timeout_at};
 
 use crate::consensus::raft::leader_of;
-use crate::error::{Error, Leader, MembershipRefusal, listed};
+use crate::error::{Error, Leader, MembershipRefusal};
 use crate::handle::Handle;
+use crate::handle::change::{step_deadline, unfinished};
 use crate::handle::foresee::Change;
 use crate::net::join::{self, JoinError, JoinRequest};
 use crate::server::join::check_new;
@@ -34,9 +33,6 @@ pub enum MemberChange {
     /// Another leads: this one, or whoever has most of the log.
     Transfer(Option<NodeId>),
 }
-
-/// Of a change's time, what is kept for saying how far it got.
-const TO_SAY_SO: Duration = Duration::from_millis(250);
 
 impl Handle {
     /// Looks at every rule that stands against a change, and does not make it. Leader only.
@@ -118,38 +114,6 @@ impl Handle {
             .await
     }
 
-    /// `retain`: voters that are none any more stay as learners.
-    pub(super) async fn change(
-        &self,
-        change: ChangeMembers<u64, Endpoint>,
-        retain: bool,
-        deadline: Instant,
-    ) -> Result<(), Error> {
-        let by = deadline.checked_sub(TO_SAY_SO).unwrap_or(deadline);
-        match timeout_at(by, self.node.raft.change_membership(change, retain)).await {
-            Ok(Ok(_)) => Ok(()),
-            Ok(Err(error)) => Err(self.node.proposer.explain(error)),
-            Err(_) => Err(self.under_way()),
-        }
-    }
-
-    /// What became of a change that was not through by its deadline.
-    fn under_way(&self) -> Error {
-        let Some(change) = self.status().change else {
-            return Error::DeadlineExceeded { maybe_applied: true };
-        };
-        let reason = format!(
-            "the change of the voters {} to {} is begun, and waits for a majority of both to answer, as every write does \
-             now. Start those that do not: it is then completed by itself. `mesh members list --consistency local` shows how it stands",
-            listed(&change.from),
-            listed(&change.to)
-        );
-        Error::Unavailable {
-            reason,
-            maybe_applied: true,
-        }
-    }
-
     /// Takes a node out of the cluster for good: out of the membership, and onto the replicated
     /// list of removed nodes, whose connections are refused. Leader only; a leader asked to remove
     /// itself hands leadership over and answers [`Error::NotLeader`]. May be repeated.
@@ -159,7 +123,7 @@ impl Handle {
     ///
     /// # Errors
     /// [`Error::Membership`]: it is not a member, or the last voter, or too few voters answer: nothing was changed.
-    /// [`Error::Unavailable`] that may have been applied: voters died meanwhile, and the change waits for them.
+    /// [`Error::Unavailable`] that may have been applied: a later step failed. The reason gives the state and the cure.
     pub async fn remove_node(
         &self,
         node: NodeId,
@@ -214,7 +178,11 @@ impl Handle {
             actor,
             reason,
         };
-        self.propose_cluster(command, deadline).await.map(|_| ())
+        let proposed = self.propose_cluster(command, step_deadline(deadline)).await;
+        proposed.map(drop).map_err(|error| {
+            let state = format!("node {node} is no longer a member, but may not be on the list of removed nodes yet");
+            unfinished(error, &state, &format!("Repeat `mesh members remove {node}`"))
+        })
     }
 
     fn leader(&self) -> Option<Leader> {

@@ -1,6 +1,7 @@
 //! Removing a node, over and over.
 
 mod halfway;
+mod later_steps;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,10 +25,14 @@ async fn cluster_of(n: u64) -> Vec<Handle> {
 
 /// The same, on a network and disks that are the test's own.
 async fn cluster_on(network: &Network, disks: &[Disks]) -> Vec<Handle> {
+    cluster_with(network, disks, config()).await
+}
+
+async fn cluster_with(network: &Network, disks: &[Disks], config: crate::Config) -> Vec<Handle> {
     let n = disks.len() as u64;
     let mut nodes = Vec::new();
     for (node, disk) in (1..=n).zip(disks) {
-        nodes.push(start_node(network, node, disk.open(), config()).await.unwrap());
+        nodes.push(start_node(network, node, disk.open(), config.clone()).await.unwrap());
     }
     let members = (1..=n).map(|node| (NodeId(node), endpoint(node))).collect();
     nodes[0].initialize(members, soon()).await.unwrap();

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use crate::consensus::lead::Resignation;
 use crate::error::listed;
-use crate::status::{Role, Trouble};
+use crate::status::{Role, Trouble, VoterChange};
 
 /// Elections are shorter than this, and are not logged.
 const LOGGED_AFTER: Duration = Duration::from_secs(3);
@@ -22,12 +22,22 @@ pub(crate) struct Sight {
     pub answering: BTreeSet<u64>,
     /// Nodes that are being rebuilt: they have no vote.
     pub rebuilt: BTreeSet<u64>,
+    /// Nodes with a `CORRUPT` alarm: they have no vote either.
+    pub corrupt: BTreeSet<u64>,
+    pub change: Option<VoterChange>,
     /// The leader that this node hears from and that does not serve, with its last error.
     pub failing_leader: Option<(u64, String)>,
     /// Why silent members were not reached.
     pub errors: Vec<String>,
     pub round_trip: Duration,
     pub resigned: Option<Resignation>,
+}
+
+impl Sight {
+    fn answering_of(&self, voters: &BTreeSet<u64>) -> BTreeSet<u64> {
+        let answers = |node: &u64| *node == self.own.0 || self.answering.contains(node);
+        voters.iter().copied().filter(answers).collect()
+    }
 }
 
 /// Says what keeps a cluster from having a leader that a majority confirms.
@@ -40,52 +50,18 @@ pub(crate) fn explain(sight: &Sight) -> Trouble {
             error: Some(error.clone()),
         };
     }
-    let needed = sight.voters.len() / 2 + 1;
-    let there = |node: &&u64| **node == own.0 || sight.answering.contains(node);
-    let answering: BTreeSet<u64> = sight.voters.iter().filter(there).copied().collect();
-    let silent: BTreeSet<u64> = sight.voters.difference(&answering).copied().collect();
-    let rebuilt: BTreeSet<u64> = answering.intersection(&sight.rebuilt).copied().collect();
-    let quorum = format!("a quorum needs {needed} of the {} voters", sight.voters.len());
-    if answering.len() < needed {
-        let reached = match answering.len() {
-            0 => format!("node {own} reaches none of them"),
-            1 if answering.contains(&own.0) => format!("node {own} reaches no other"),
-            _ => format!(
-                "node {own} reaches only {}",
-                named(answering.iter().filter(|node| **node != own.0))
-            ),
-        };
-        let resigned = match &sight.resigned {
-            Some(Resignation { at, .. }) => format!("; it stepped down as leader {} s ago", at.elapsed().as_secs()),
-            None => String::new(),
-        };
-        return Trouble {
-            reason: format!("{quorum}, and {reached} (no answer from {}){resigned}", named(&silent)),
-            hint: format!(
-                "start {} if down; if running, restore the network between the nodes",
-                named(&silent)
-            ),
-            error: sight.errors.first().cloned(),
-        };
+    let shortfall = match &sight.change {
+        None => shortfall(sight, &sight.voters),
+        Some(VoterChange { from, to }) => shortfall(sight, from).or_else(|| shortfall(sight, to)).map(|trouble| {
+            let (from, to, why) = (listed(from), listed(to), &trouble.reason);
+            let reason = format!("the voters are changing from {from} to {to}, and each set must agree: {why}");
+            Trouble { reason, ..trouble }
+        }),
+    };
+    if let Some(trouble) = shortfall {
+        return trouble;
     }
-    if answering.len() - rebuilt.len() < needed {
-        let rest = match silent.is_empty() {
-            true => String::new(),
-            false => format!(", and there is no answer from {}", named(&silent)),
-        };
-        let hint = match silent.is_empty() {
-            true => "see docs/runbooks/recover-lost-quorum.md".to_owned(),
-            false => format!("start {} with the data directory as it is", named(&silent)),
-        };
-        return Trouble {
-            reason: format!(
-                "{quorum}; no vote comes from {} until a leader has rebuilt it{rest}",
-                named(&rebuilt)
-            ),
-            hint,
-            error: None,
-        };
-    }
+    let answering = sight.answering_of(&sight.voters);
     let answer = format!("{} of {} voters answer node {own}", answering.len(), sight.voters.len());
     if sight.role == Role::Leader {
         let ms = sight.round_trip.as_millis();
@@ -112,8 +88,63 @@ pub(crate) fn explain(sight: &Sight) -> Trouble {
     }
 }
 
+/// Explains why a set of voters has no majority. Returns `None` if it has one.
+fn shortfall(sight: &Sight, voters: &BTreeSet<u64>) -> Option<Trouble> {
+    let own = sight.own;
+    let needed = voters.len() / 2 + 1;
+    let answering = sight.answering_of(voters);
+    let silent: BTreeSet<u64> = voters.difference(&answering).copied().collect();
+    let rebuilt: BTreeSet<u64> = &answering & &sight.rebuilt;
+    let corrupt = &(&answering & &sight.corrupt) - &rebuilt;
+    let quorum = format!("a quorum needs {needed} of the {} voters", voters.len());
+    if answering.len() < needed {
+        let reached = match answering.len() {
+            0 => format!("node {own} reaches none of them"),
+            1 if answering.contains(&own.0) => format!("node {own} reaches no other"),
+            _ => format!(
+                "node {own} reaches only {}",
+                named(answering.iter().filter(|node| **node != own.0))
+            ),
+        };
+        let resigned = match &sight.resigned {
+            Some(Resignation { at, .. }) => format!("; it stepped down as leader {} s ago", at.elapsed().as_secs()),
+            None => String::new(),
+        };
+        return Some(Trouble {
+            reason: format!("{quorum}, and {reached} (no answer from {}){resigned}", named(&silent)),
+            hint: format!(
+                "start {} if down; if running, restore the network between the nodes",
+                named(&silent)
+            ),
+            error: sight.errors.first().cloned(),
+        });
+    }
+    if answering.len() - rebuilt.len() - corrupt.len() < needed {
+        let causes = [
+            (rebuilt, "until a leader has rebuilt it"),
+            (corrupt, "because of a CORRUPT alarm"),
+        ];
+        let causes = causes.iter().filter(|(nodes, _)| !nodes.is_empty());
+        let causes: Vec<_> = causes.map(|(nodes, why)| format!("{} {why}", named(nodes))).collect();
+        let rest = match silent.is_empty() {
+            true => String::new(),
+            false => format!(", and there is no answer from {}", named(&silent)),
+        };
+        let hint = match silent.is_empty() {
+            true => "see docs/runbooks/recover-lost-quorum.md".to_owned(),
+            false => format!("start {} with the data directory as it is", named(&silent)),
+        };
+        return Some(Trouble {
+            reason: format!("{quorum}; no vote comes from {}{rest}", causes.join(", nor from ")),
+            hint,
+            error: None,
+        });
+    }
+    None
+}
+
 /// `node 1` or `nodes 1, 2`
-fn named<'a>(nodes: impl IntoIterator<Item = &'a u64>) -> String {
+pub(super) fn named<'a>(nodes: impl IntoIterator<Item = &'a u64>) -> String {
     let nodes: Vec<&u64> = nodes.into_iter().collect();
     let noun = if nodes.len() == 1 { "node" } else { "nodes" };
     format!("{noun} {}", listed(nodes))
@@ -159,6 +190,8 @@ mod tests {
             voters: (1..=voters).collect(),
             answering: answering.iter().copied().collect(),
             rebuilt: rebuilt.iter().copied().collect(),
+            corrupt: BTreeSet::new(),
+            change: None,
             failing_leader: None,
             errors: Vec::new(),
             round_trip: Duration::from_millis(210),
@@ -193,6 +226,25 @@ mod tests {
         }
         let said = said(&sight(Role::Leader, 3, &[2, 3], &[]));
         assert!(said.contains("round trip 210 ms"), "{said}");
+    }
+
+    #[tokio::test]
+    async fn corrupt_voter_is_not_mistaken_for_an_election() {
+        let mut sight = sight(Role::Follower, 3, &[2], &[]);
+        sight.corrupt.insert(2);
+        let said = said(&sight);
+        assert!(said.contains("node 2 because of a CORRUPT alarm"), "{said}");
+        assert!(said.contains("start node 3"), "{said}");
+    }
+
+    #[tokio::test]
+    async fn stuck_voter_change_is_not_mistaken_for_slow_disks() {
+        let mut sight = sight(Role::Leader, 3, &[2], &[]);
+        let (from, to) = ([1, 2, 3].into(), [1, 3].into());
+        sight.change = Some(VoterChange { from, to });
+        let said = said(&sight);
+        assert!(said.contains("changing from 1, 2, 3 to 1, 3"), "{said}");
+        assert!(said.contains("start node 3"), "{said}");
     }
 
     #[tokio::test]

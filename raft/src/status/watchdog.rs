@@ -7,6 +7,7 @@ use std::time::Duration;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{Instant as _, RaftMetrics, ServerState};
 use statemachine::NodeId;
+use statemachine::cluster::AlarmKind;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -26,7 +27,7 @@ use crate::net::refused_by::RefusedBy;
 use crate::state::machine::StateMachine;
 use crate::state::rebuild::Rebuild;
 use crate::status::trouble::{self, TroubleLog};
-use crate::status::{Member, Quorum, Role, Status, VoterChange};
+use crate::status::{Member, Quorum, Role, Status, Trouble, VoterChange, stall};
 use crate::types::TypeConfig;
 
 /// Status is made anew at most this often...
@@ -91,7 +92,7 @@ impl Watched {
                     self.campaign.heard.note();
                 }
             }
-            troubles.note(status.trouble.as_ref());
+            troubles.note(status.trouble.as_ref().or(status.stall.as_ref()));
             let current: BTreeSet<u64> = status.members.iter().map(|m| m.node.0).collect();
             if current != members {
                 self.pool.retain(&current);
@@ -178,6 +179,8 @@ impl Watched {
                 voters: members.iter().filter(|m| m.voter).map(|m| m.node.0).collect(),
                 answering: self.contacts.answering(),
                 rebuilt,
+                corrupt: self.corrupt(),
+                change: change(&metrics),
                 failing_leader,
                 errors: members.iter().filter_map(|m| self.contacts.error(m.node.0)).collect(),
                 round_trip: self.contacts.round_trip(),
@@ -207,6 +210,7 @@ impl Watched {
             applied_index: applied,
             durable_index: durable,
             purged_index: metrics.purged.map(|id| id.index),
+            stall: quorum.ok.then(|| stall(&metrics, &members, late)).flatten(),
             initialized: !members.is_empty(),
             members,
             quorum,
@@ -234,6 +238,14 @@ fn told(refused_by: &BTreeMap<u64, RefusalCode>, own: NodeId) -> String {
 }
 
 impl Watched {
+    /// Returns the nodes with a `CORRUPT` alarm, which do not vote.
+    fn corrupt(&self) -> BTreeSet<u64> {
+        let view = self.machine.publisher().view();
+        let nodes = self.contacts.answering().into_iter().chain([self.own.0]);
+        let has_alarm = |node: &u64| view.state().cluster.has_alarm(NodeId(*node), AlarmKind::Corrupt);
+        nodes.filter(has_alarm).collect()
+    }
+
     /// `follows`: whether there is a leader that was heard from lately. Then it alone knows who answers; otherwise each
     /// node tells whom it reaches. `rebuilt`: the nodes that are being rebuilt.
     fn members(&self, metrics: &RaftMetrics<TypeConfig>, follows: bool, rebuilt: &BTreeSet<u64>) -> Vec<Member> {
@@ -306,17 +318,25 @@ fn change(metrics: &RaftMetrics<TypeConfig>) -> Option<VoterChange> {
     }
 }
 
+fn answering(members: &[Member], late: Duration) -> BTreeSet<u64> {
+    let is_recent = |member: &&Member| member.last_contact.is_some_and(|since| since <= late);
+    members.iter().filter(is_recent).map(|member| member.node.0).collect()
+}
+
+fn stall(metrics: &RaftMetrics<TypeConfig>, members: &[Member], late: Duration) -> Option<Trouble> {
+    let leads = metrics.state == ServerState::Leader;
+    let committed = metrics.cluster_committed.or(metrics.last_applied).filter(|_| leads)?;
+    let sets = metrics.membership_config.membership().get_joint_config();
+    stall::explain(sets, members, &answering(members, late), committed.index)
+}
+
 /// `late`: a voter whose last answer to the leader is older does not count. `follows`: whether there is a leader that was
 /// heard from lately.
 fn quorum(metrics: &RaftMetrics<TypeConfig>, members: &[Member], late: Duration, follows: bool) -> Quorum {
     let leads = metrics.state == ServerState::Leader;
     // Without a leader members are asked once a second.
     let late = if leads { late } else { contacts::SILENT_AFTER };
-    let fresh: BTreeSet<u64> = members
-        .iter()
-        .filter(|m| m.last_contact.is_some_and(|since| since <= late))
-        .map(|m| m.node.0)
-        .collect();
+    let fresh = answering(members, late);
     let configs = metrics.membership_config.membership().get_joint_config();
     // While a change is under way a majority of each set is needed.
     let ok_in_all = !configs.is_empty()

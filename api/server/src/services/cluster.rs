@@ -139,7 +139,7 @@ impl Api {
         let census = self.census(mesh);
         let expiry = self.core.facts.nearest_certificate_expiry();
         let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
-        let (unhealthy_reason, unhealthy_hint) = match &status.trouble {
+        let (unhealthy_reason, unhealthy_hint) = match status.trouble.as_ref().or(status.stall.as_ref()) {
             Some(trouble) => (trouble.detail(), trouble.hint.clone()),
             None if !status.initialized => no_data(&status),
             None => Default::default(),
@@ -148,7 +148,7 @@ impl Api {
             mesh: self.core.mesh().to_string(),
             cluster: self.core.cluster.to_string(),
             answered_by: status.node.0,
-            quorum: status.quorum.ok,
+            quorum: status.quorum.ok && status.stall.is_none(),
             leader: status.leader.as_ref().map(|leader| v1::status::Leader {
                 id: leader.node.0,
                 api: endpoint(&leader.api),

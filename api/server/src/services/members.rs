@@ -146,7 +146,8 @@ impl Api {
             0 => TTL_MS_DEFAULT,
             ttl_ms if (TTL_MS_MIN..=TTL_MS_MAX).contains(&ttl_ms) => ttl_ms,
             other => {
-                let why = format!("an invitation lasts {TTL_MS_MIN} ms to {TTL_MS_MAX} ms, not {other} ms");
+                let [min, max, given] = [TTL_MS_MIN, TTL_MS_MAX, other].map(api_input::duration::spell_ms);
+                let why = format!("an invitation lasts {min} to {max}, not {given}");
                 return Err(Error::invalid("ttlMs", why));
             }
         };

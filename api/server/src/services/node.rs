@@ -130,7 +130,7 @@ impl Api {
                 "voters": status.quorum.voters,
                 "needed": status.quorum.needed,
                 "reachable": status.quorum.reachable,
-                "trouble": status.trouble.as_ref().map(|trouble| trouble.reason.as_str()),
+                "trouble": status.trouble.as_ref().or(status.stall.as_ref()).map(|trouble| trouble.reason.as_str()),
             },
             "log": {
                 "last": status.last_log_index,
