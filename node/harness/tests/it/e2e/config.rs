@@ -167,7 +167,7 @@ fn what_is_wrong_is_refused_and_changes_nothing(mesh: &Mesh) {
             (json!({ "limits.peers": "15m" }), "whole number"),
             (json!({ "limits.peers": true }), "whole number"),
             (json!({ "retention.history": "soon" }), "duration"),
-            (json!({ "retention.idempotency_key": "1s" }), "60000 to"),
+            (json!({ "retention.idempotency_key": "1s" }), "1 min to 1 d, not 1 s"),
             (json!({ "limits.nothing": 1 }), "there is no setting"),
             (json!({ "limits.nothing": null }), "there is no setting"),
             (json!({}), "at least one"),
