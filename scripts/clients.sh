@@ -1,12 +1,15 @@
 #!/usr/bin/env bash
-# Brings what other people's software the tests speak to a node with: Python's gRPC and HTTP/3, schemathesis, an OpenAPI
-# validator. Each set of scripts/clients/ goes into a virtual environment of its own in $MESHKIT_CACHE/clients
-# (~/.cache/meshkit/clients), installed once and again when the set changes.
+# Installs the third-party clients that tests call a node with. Each set of scripts/clients/ gets its own folder in
+# $MESHKIT_CACHE/clients (~/.cache/meshkit/clients), and is installed again if its list changes.
 #
-#   scripts/clients.sh         installs what is missing; exits 1 where a set could not be had, saying why
+#   scripts/clients.sh [SET...]     installs these sets, or all; exits 1 with the reason if one cannot be installed
 #
-# ./check runs it before the tests. Where a set cannot be had (no Python, no network) the tests that need it are left out
-# and listed: MESHKIT_CLIENTS_MISSING holds the reason then. Without that variable they fail.
+#   api          Python's gRPC, protobuf and HTTP/3
+#   contract     schemathesis and an OpenAPI validator
+#   python       openapi-python-client
+#   typescript   openapi-typescript, openapi-fetch, the compiler and Biome
+#
+# ./check runs this before the tests. If a set cannot be installed, it leaves out that set's tests and lists the reason.
 set -euo pipefail
 here=$(cd -- "$(dirname -- "${BASH_SOURCE[0]}")" && pwd)
 cache=${MESHKIT_CACHE:-$HOME/.cache/meshkit}/clients
@@ -16,10 +19,12 @@ missing() {
     exit 1
 }
 
-# install SET: makes its environment, unless it is there. The list that is kept in it last says that it is whole.
-install() {
+# install_pip SET MINOR: makes a virtual environment with Python 3.MINOR or later. installed.txt marks it as complete.
+install_pip() {
     local list=$here/clients/$1.txt into=$cache/$1
     cmp -s "$list" "$into/installed.txt" && return
+    command -v python3 >/dev/null || missing "there is no python3"
+    python3 -c "import sys; sys.exit(sys.version_info < (3, $2))" || missing "python3 is older than 3.$2"
     echo "clients: fetching $1 into $into" >&2
     rm -rf "$into"
     python3 -m venv "$into" >&2 || missing "Python cannot make a virtual environment (Debian: apt-get install python3-venv)"
@@ -30,14 +35,47 @@ install() {
     cp "$list" "$into/installed.txt"
 }
 
-{ command -v curl >/dev/null && curl --version | grep -q HTTP2; } || missing "there is no curl that speaks HTTP/2"
-[[ $(printf '%s\n' 7.84 "$(curl --version | sed -n '1s/^curl \([0-9.]*\).*/\1/p')" | sort -V | head -n 1) == 7.84 ]] ||
-    missing "curl is older than 7.84"
-command -v python3 >/dev/null || missing "there is no python3"
-python3 -c 'import sys; sys.exit(sys.version_info < (3, 10))' || missing "python3 is older than 3.10"
+# install_npm SET: installs the packages of the set's lock file, without running their scripts.
+install_npm() {
+    local from=$here/clients/$1 into=$cache/$1
+    { command -v node && command -v npm; } >/dev/null || missing "Node.js and npm are not installed"
+    node -e 'process.exit(parseInt(process.versions.node) < 20 ? 1 : 0)' || missing "Node.js is older than 20"
+    if ! cmp -s "$from/package-lock.json" "$into/installed.txt"; then
+        echo "clients: fetching $1 into $into" >&2
+        rm -rf "$into"
+        mkdir -p "$into/bin"
+        cp "$from/package.json" "$from/package-lock.json" "$into"
+        if ! (cd "$into" && timeout 300 npm ci --ignore-scripts --no-audit --no-fund --loglevel error >&2); then
+            rm -rf "$into"
+            missing "npm could not install $from/package-lock.json"
+        fi
+        cp "$from/package-lock.json" "$into/installed.txt"
+    fi
+    # Tests run clients with a fixed PATH, which lacks the folders of version managers.
+    ln -sf "$(node -p process.execPath)" "$into/bin/node"
+}
+
+check_curl() {
+    { command -v curl >/dev/null && curl --version | grep -q HTTP2; } || missing "there is no curl that speaks HTTP/2"
+    [[ $(printf '%s\n' 7.84 "$(curl --version | sed -n '1s/^curl \([0-9.]*\).*/\1/p')" | sort -V | head -n 1) == 7.84 ]] ||
+        missing "curl is older than 7.84"
+}
+
 mkdir -p "$cache"
 if command -v flock >/dev/null; then
     exec 9>"$cache/lock"
     flock 9
 fi
-for list in "$here"/clients/*.txt; do install "$(basename "$list" .txt)"; done
+[[ $# -gt 0 ]] || set -- api contract python typescript
+for name in "$@"; do
+    case $name in
+    api)
+        check_curl
+        install_pip api 10
+        ;;
+    contract) install_pip contract 10 ;;
+    python) install_pip python 11 ;;
+    typescript) install_npm typescript ;;
+    *) missing "there is no set '$name'; the sets are api, contract, python and typescript" ;;
+    esac
+done

@@ -280,7 +280,11 @@ fn request_headers() -> Value {
             "Answers what would happen, and changes nothing.",
             json!({ "type": "boolean" }),
         ),
-        header("Mesh-Timeout", "How long the caller waits: `500ms`, `2s`.", text()),
+        header(
+            "Mesh-Timeout",
+            "How long the caller waits: `500ms`, `2.5s`, `1m30s`.",
+            text(),
+        ),
         header(
             "Mesh-Consistency",
             "How fresh a read has to be.",
@@ -288,8 +292,10 @@ fn request_headers() -> Value {
         ),
         header(
             "Mesh-Route",
-            "With `forward`, a follower passes the request on to its leader, and a passive cluster to the active one.",
-            json!({ "type": "string", "enum": ["redirect", "forward"], "default": "redirect" }),
+            "With `forward`, a follower passes the request on to its leader, and a passive cluster to the active one. \
+             Generated clients should send `forward`, the default here, because they cannot follow a redirect with their \
+             credential. A node treats a request without this header as `redirect`.",
+            json!({ "type": "string", "enum": ["redirect", "forward"], "default": "forward" }),
         ),
         header(
             "Last-Event-ID",
@@ -301,7 +307,11 @@ fn request_headers() -> Value {
             "Why the client speaks no newer protocol, in one word: `timeout`, `refused`. The first message repeats it.",
             text(),
         ),
-        header("If-Match", "Only where the record's ETag is this one.", text()),
+        header(
+            "If-Match",
+            "Applies the change only if the record's ETag is in this comma-separated list.",
+            text(),
+        ),
         header(
             "If-None-Match",
             "Answers 304 where the ETag of the record or of the page is this one.",
@@ -444,6 +454,8 @@ impl Schemas {
             Kind::Message(message) => match message.full_name() {
                 "google.protobuf.Timestamp" => json!({ "type": "string", "format": "date-time" }),
                 "google.protobuf.Duration" => json!({ "type": "string", "pattern": r"^[0-9]+(\.[0-9]{1,9})?s$" }),
+                // Only settings have this type. They take no booleans, lists or objects.
+                "google.protobuf.Value" => json!({ "type": ["integer", "string", "null"] }),
                 _ => self.reference(message),
             },
         }

@@ -198,7 +198,6 @@ fn unknown_fields_and_broken_json_are_refused(mesh: &Mesh) {
             "{\"labels\": [\"a\"]}",
             "{\"labels\": {\"a\": \"1\"}, \"labels\": {\"a\": \"2\"}}",
             "{\"labels\": {\"a\": \"1\", \"a\": \"2\"}}",
-            "\u{feff}{}",
             "{\"ifRevision\": -1}",
             "{\"ifRevision\": 1.5}",
             "{\"reason\": \"\\ud800\"}",

@@ -3,12 +3,13 @@
 
 use std::{fs, path::Path, time::Duration};
 
-use node_harness::{Mesh, Options};
+use node_harness::Mesh;
+use serde_json::json;
 
 use super::{
     guide::{client, client_within, clients, root},
     wire::Wire,
-    world::{caller, register, unique},
+    world::{admin, caller, register, stable_leader},
 };
 
 /// Requests that are made up for each operation, beside those that try every keyword of its schemas.
@@ -30,8 +31,10 @@ const LEFT_OUT: &str = "positive_data_acceptance";
 #[test]
 fn a_node_keeps_to_the_published_contract() {
     let Some(clients) = clients("contract") else { return };
-    let mesh = Mesh::start(Options::default()).unwrap();
-    register(&mesh, &unique("contract"));
+    let mesh = Mesh::start(stable_leader()).unwrap();
+    register(&mesh, "contract");
+    let namespace = json!({ "id": "contract", "shards": 4 });
+    admin(&mesh).call("CreateNamespace", namespace).ok();
     let document = mesh.scratch().join("openapi.json");
     fs::write(
         &document,
@@ -46,10 +49,14 @@ fn a_node_keeps_to_the_published_contract() {
 
     let examples = std::env::var("MESHKIT_CONTRACT_EXAMPLES").map_or(EXAMPLES, |number| number.parse().unwrap());
     let mut schemathesis = client_within(&mesh, &clients, Path::new("st"), PER_EXAMPLE * examples);
+    schemathesis
+        .arg("--config-file")
+        .arg(root().join("scripts/clients/contract.toml"));
     schemathesis.arg("run").arg(&document);
     schemathesis
         .env("PYTHONPATH", root().join("scripts/clients"))
         .env("PYTHONDONTWRITEBYTECODE", "1")
+        .env("PYTHONHASHSEED", "0")
         .env("SCHEMATHESIS_HOOKS", "contract_hooks");
     schemathesis
         .args(["--url", &mesh.node(1).unwrap().api, "--no-color", "--tls-verify"])
@@ -62,6 +69,8 @@ fn a_node_keeps_to_the_published_contract() {
     schemathesis.args(["-H", "Mesh-Route: forward", "--phases", "examples,coverage,fuzzing"]);
     // A node that is read as it is may be behind a revision that is asked for, and says so: 503, `future`. That is no fault.
     schemathesis.args(["-H", "Mesh-Consistency: linearizable"]);
+    // A generated timeout could be too short to meet, which gives 504.
+    schemathesis.args(["-H", "Mesh-Timeout: 60s"]);
     let seed = std::env::var("MESHKIT_CONTRACT_SEED").unwrap_or_else(|_| SEED.to_owned());
     schemathesis.args(["--seed", &seed]);
     schemathesis.args(["--max-examples", &examples.to_string(), "--exclude-path-regex", STREAMS]);

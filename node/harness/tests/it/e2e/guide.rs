@@ -36,11 +36,15 @@ pub fn clients(set: &str) -> Option<PathBuf> {
     let home = || PathBuf::from(std::env::var_os("HOME").expect("a home directory")).join(".cache/meshkit");
     let cache = std::env::var_os("MESHKIT_CACHE").map_or_else(home, PathBuf::from);
     let folder = cache.join("clients").join(set);
-    let wanted = fs::read_to_string(root().join("scripts/clients").join(format!("{set}.txt"))).unwrap();
+    let list = match set {
+        "typescript" => format!("scripts/clients/{set}/package-lock.json"),
+        _ => format!("scripts/clients/{set}.txt"),
+    };
+    let wanted = fs::read_to_string(root().join(&list)).unwrap();
     let installed = fs::read_to_string(folder.join("installed.txt")).unwrap_or_default();
     assert!(
         installed == wanted,
-        "{} is not what scripts/clients/{set}.txt names: run scripts/clients.sh",
+        "{} does not match {list}: run scripts/clients.sh",
         folder.display()
     );
     Some(folder)
@@ -75,7 +79,8 @@ pub fn client_within(mesh: &Mesh, set: &Path, program: &Path, within: Duration) 
     command
 }
 
-fn ended_well(mut command: Command, what: &str) -> String {
+/// Runs a command that must succeed, and returns its standard output.
+pub fn ended_well(mut command: Command, what: &str) -> String {
     let done = command.output().unwrap();
     let (out, err) = (
         String::from_utf8_lossy(&done.stdout).into_owned(),

@@ -31,6 +31,15 @@ pub fn drains_take(settle: Duration) -> Options {
     }
 }
 
+/// Three nodes that keep their leader through a stall of 8 s, for clients that do not retry. The first election is as slow.
+pub fn stable_leader() -> Options {
+    let set = |(end, ms): (&str, &str)| (format!("MESHKIT_RAFT__ELECTION_TIMEOUT_{end}_MS"), ms.to_owned());
+    Options {
+        environment: [("MIN", "2000"), ("MAX", "8000")].map(set).into(),
+        ..Options::default()
+    }
+}
+
 /// Three nodes whose logs are cut often, so that a node that was away for a while is sent a snapshot. `more`: further settings
 /// of `[raft]`.
 pub fn short_logs(more: &[(&str, &str)]) -> Options {

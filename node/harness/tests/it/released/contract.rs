@@ -143,6 +143,13 @@ fn openapi_contains_the_released_one() {
     assert!(released["paths"].as_object().unwrap().len() > 50);
     let mut broken = Vec::new();
     narrower(&today, &released, "", &mut broken);
+    // These parts of the released document broke generated clients. Correcting them did not change what a node accepts.
+    let corrected = [
+        "/components/parameters/Mesh-Route/schema/default ",
+        "/components/schemas/google.protobuf.",
+        "/paths//meshkit/config/patch/requestBody/content/application/json/schema/properties/settings/additionalProperties/$ref ",
+    ];
+    broken.retain(|difference| !corrected.iter().any(|place| difference.starts_with(place)));
     nothing(broken);
 }
 
