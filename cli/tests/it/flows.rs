@@ -548,7 +548,7 @@ async fn empty_pages_are_followed_to_their_end_and_never_in_a_circle() {
         ],
     );
     let ran = mesh(&node, "audit list --actor nobody -o name").await;
-    let pages = node.requests::<proto::v1::ListAuditRecordsRequest>("ListAuditRecords");
+    let pages = node.requests::<ListAuditRecordsRequest>("ListAuditRecords");
     assert_eq!((ran.exit, ran.out.lines().count(), pages.len()), (0, count, 4));
 
     let node = Fake::default();
