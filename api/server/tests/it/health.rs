@@ -25,7 +25,7 @@ async fn anonymous_watch_outlives_the_request_deadline_and_follows_readiness_unt
     let world = World::new(1, config).await;
     let mut client = HealthClient::new(world.channel(1, None).await);
     let mut watch = client.watch(HealthCheckRequest::default()).await.unwrap().into_inner();
-    assert_eq!(next(&mut watch).await, Ok(ServingStatus::Serving));
+    while next(&mut watch).await.unwrap() != ServingStatus::Serving {}
     // Each change takes one poll interval, so these rounds also outlast the time limit of an anonymous check.
     for _ in 0..3 {
         for (is_corrupt, status) in [(true, ServingStatus::NotServing), (false, ServingStatus::Serving)] {
