@@ -24,11 +24,11 @@ pub enum Verb {
     /// Whether the caller may do something; exit 1 where not. With --list, everything that there is to do
     #[command(name = "can-i")]
     CanI(can_i::Args),
-    /// Revoke a subject's tokens, client certificates and sessions; credentials issued afterwards work
+    /// Revoke a subject's tokens, client certificates and sessions; later ones work (asks)
     Revoke(revoke::Args),
     /// List the subjects whose older credentials are revoked
     Revocations(revocations::Args),
-    /// Lift a revocation: the subject's unexpired tokens and certificates work again
+    /// Lift a revocation: the subject's unexpired tokens and certificates work again (asks)
     Lift(lift::Args),
     /// End all browser sessions of a principal, on all nodes
     #[command(name = "revoke-sessions")]

@@ -9,7 +9,7 @@ use std::{
 
 use proto::v1::{
     Compaction, Config, DrainPeersRequest, FeatureLevel, ListMembersResponse, Operation, PatchConfigRequest, Peer,
-    RollbackConfigRequest, SimulateShardsResponse, Upgrade, operation::Item, upgrade::NodeLevel,
+    Revocation, RollbackConfigRequest, SimulateShardsResponse, Upgrade, operation::Item, upgrade::NodeLevel,
 };
 
 use crate::{
@@ -67,12 +67,26 @@ struct Asks {
     looks: usize,
 }
 
-const COMMANDS: [Asks; 11] = [
+const COMMANDS: [Asks; 13] = [
     Asks {
         file: "approvals/approve.rs",
         line: "approvals approve ap-1",
         question: "alice asks for peers.drain peer/peer-two, reason: new kernel, ticket: OPS-1\nit would change:\npeer/peer-two\n",
         method: "ApproveApproval",
+        looks: 0,
+    },
+    Asks {
+        file: "auth/lift.rs",
+        line: "auth lift bob",
+        question: "Accept the revoked tokens and certificates of bob again?",
+        method: "LiftRevocation",
+        looks: 0,
+    },
+    Asks {
+        file: "auth/revoke.rs",
+        line: "auth revoke bob",
+        question: "Revoke the tokens, certificates and sessions of bob?",
+        method: "RevokeCredentials",
         looks: 0,
     },
     Asks {
@@ -178,6 +192,8 @@ fn node() -> Fake {
     let node = Fake::default();
     node.says("GetApproval", [Reply::at(&approvals::pending(), 43)])
         .says("ApproveApproval", [Reply::at(&approvals::approved(), 50)])
+        .says("LiftRevocation", [Reply::at(&Revocation::default(), 44)])
+        .says("RevokeCredentials", [Reply::at(&Revocation::default(), 44)])
         .says("CompactHistory", [Reply::at(&Compaction::default(), 44)])
         .says("ListMembers", [Reply::ok(&members::members())])
         .says("RemoveMember", [Reply::ok(&ListMembersResponse::default())])
