@@ -19,7 +19,7 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use super::{
-    peers::token,
+    moves::peer_token,
     world::{SOON, admin, client, finished, verify_audit, wait},
 };
 
@@ -83,7 +83,8 @@ impl<'a> Fleet<'a> {
         command
             .arg(peer)
             .env("MESH_CONTEXT", self.mesh.context("read"))
-            .env("MESH_TOKEN", token(self.mesh, peer))
+            // A released node requires `mesh.observe` for the watch.
+            .env("MESH_TOKEN", peer_token(self.mesh, peer).trim())
             .stdout(File::options().create(true).append(true).open(path).unwrap());
         self.processes.insert(peer.to_owned(), Running::start(command).unwrap());
     }

@@ -35,7 +35,7 @@ use super::{
 const DEATH: Duration = Duration::from_secs(60);
 
 /// A peer's own token, as `certs token --peer` writes it.
-fn peer_token(mesh: &Mesh, peer: &str) -> String {
+pub fn peer_token(mesh: &Mesh, peer: &str) -> String {
     let out = mesh.scratch().join(format!("{peer}.jwt"));
     let key = dev_file(mesh, "jwt.key");
     let words = ["certs", "token", "--mesh", "dev", "--peer", peer, "--force", "--key"];
