@@ -6,7 +6,7 @@ use std::time::Duration;
 use proto::v1::{self, replication_status::Cluster as Row};
 use raft::View;
 use statemachine::cluster::FenceCause;
-use statemachine::record::ClusterPhase;
+use statemachine::record::{self, ClusterPhase, FailoverStep, Voter};
 use statemachine::{ClusterId, MeshState, Role, Term};
 
 use crate::context::Context;
@@ -287,6 +287,30 @@ impl Builder<'_> {
             && !self.is_in_brief_failover()
     }
 
+    /// Returns the active cluster if it is another one and reports that it has no lease.
+    fn unleased_active(&self) -> Option<&ClusterId> {
+        let is_unleased = |id: &&ClusterId| self.failover.unleased.contains(&Voter::Cluster((*id).clone()));
+        self.active
+            .as_ref()
+            .filter(is_unleased)
+            .filter(|_| !self.is_in_brief_failover())
+    }
+
+    /// Returns a failover that is overdue and still blocks writes.
+    fn stuck_failover(&self) -> Option<&record::Failover> {
+        let failover = self.mesh().failover().filter(|_| !self.is_in_brief_failover())?;
+        // This cluster's copy may be behind, so the active cluster's own report decides.
+        let (role, head) = match self.active.as_ref()? {
+            id if id == self.ctx.own() => (self.view.state().role(), self.view.position().revision),
+            id => self
+                .stream
+                .observation(id)
+                .map(|(seen, _)| (seen.role, seen.revision))?,
+        };
+        let is_frozen = matches!(failover.step, FailoverStep::Frozen { revision, .. } if revision == head);
+        (is_frozen || role != Role::Active).then_some(failover)
+    }
+
     /// Returns the reason why writes have stopped.
     fn outage(&self) -> Option<String> {
         let (own, role) = (self.ctx.own(), self.view.state().role());
@@ -299,6 +323,10 @@ impl Builder<'_> {
                 Some(id) => format!("the active cluster {id} does not respond"),
                 None => "no cluster is active".to_owned(),
             }
+        } else if knows && let Some(id) = self.unleased_active() {
+            format!("the active cluster {id} has no lease from the other regions")
+        } else if knows && let Some(failover) = self.stuck_failover() {
+            format!("the hand-over from {} to {} is stuck", failover.from, failover.to)
         } else {
             return (role == Role::Fenced).then(|| format!("cluster {own} is fenced and takes no writes"));
         };
@@ -329,6 +357,9 @@ impl Builder<'_> {
         }
         if self.is_active_lost() && role != Role::Empty {
             return Some(format!("mesh clusters promote {own} --emergency --dry-run"));
+        }
+        if let Some(id) = self.unleased_active() {
+            return Some(format!("mesh replication status --in-cluster {id}"));
         }
         if let Some(failover) = self.mesh().failover() {
             return Some(format!("mesh operations get {}", failover.operation));

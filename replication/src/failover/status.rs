@@ -19,6 +19,8 @@ pub(crate) struct Status {
     pub witness: Option<Witness>,
     /// For each cluster that is not the active one: true if it can take over, and the reason.
     pub takeover: BTreeMap<ClusterId, (bool, String)>,
+    /// The other clusters that report being active without a lease.
+    pub unleased: BTreeSet<Voter>,
 }
 
 /// A leader's knowledge at one instant.
@@ -54,6 +56,7 @@ impl Failover {
                     .candidates(view.state())
                     .map(|id| (id.clone(), (false, why())))
                     .collect(),
+                unleased: BTreeSet::new(),
             }
         })
     }
@@ -99,7 +102,13 @@ impl Observer<'_> {
                 .map_or_else(|why| (false, why), |how| (true, how.to_owned()));
             (id.clone(), verdict)
         });
+        let unleased = self
+            .session
+            .contacts
+            .iter()
+            .filter(|(_, contact)| contact.lacks_lease());
         Status {
+            unleased: unleased.map(|(party, _)| party.clone()).collect(),
             fencing_note: self.fencing_note().unwrap_or_default(),
             witness: self.state.mesh.witness().map(|address| self.witness(address)),
             takeover: takeover.collect(),

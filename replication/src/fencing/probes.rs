@@ -85,7 +85,7 @@ impl Fencing {
                 _ => {}
             }
             let Ok(reply) = &result else { return };
-            contact.reply = Some((reply.clone(), now));
+            contact.record(reply, now);
             session.elector.hear(party, &reply.voter);
             if renews && reply.verdict.is_ok() {
                 let version = reply

@@ -14,6 +14,9 @@ use crate::ballot::{Ballot, Claim, Knowledge, LEASE};
 use crate::elector::Elector;
 use crate::wire::fencing::{ClusterReport, Health, ProbeReply};
 
+/// A new leader of the active cluster needs less time than this to obtain the lease.
+const UNLEASED_GRACE: Duration = Duration::from_secs(2);
+
 /// A leader's state. All times are on its monotonic clock.
 #[derive(Debug)]
 pub(crate) struct Session {
@@ -33,6 +36,23 @@ pub(crate) struct Contact {
     pub reply: Option<(ProbeReply, Duration)>,
     /// The failure of the latest probe.
     pub error: Option<String>,
+    /// The arrival of the first of consecutive replies in which an active cluster reported that it may not serve.
+    unleased_since: Option<Duration>,
+}
+
+impl Contact {
+    pub fn record(&mut self, reply: &ProbeReply, now: Duration) {
+        let report = reply.cluster.as_ref();
+        let is_unleased = report.is_some_and(|report| report.role == Role::Active && !report.serving);
+        self.unleased_since = is_unleased.then(|| self.unleased_since.unwrap_or(now));
+        self.reply = Some((reply.clone(), now));
+    }
+
+    /// Returns true if the party is active and keeps reporting that it has no lease.
+    pub fn lacks_lease(&self) -> bool {
+        let reports = self.unleased_since.zip(self.reply.as_ref());
+        self.error.is_none() && reports.is_some_and(|(first, (_, last))| *last >= first + UNLEASED_GRACE)
+    }
 }
 
 /// A promise that this cluster holds.

@@ -59,6 +59,8 @@ pub struct Wires {
     isolated: BTreeSet<ClusterId>,
     /// The number of further responses in which a bit of this text is flipped.
     pub damage: (usize, &'static str),
+    /// Messages between clusters that are larger than this are lost.
+    pub message_bytes_max: Option<usize>,
     /// True if the link has no delay.
     pub instant: bool,
     /// Each entry changes this digest in one response that carries it.
@@ -106,6 +108,17 @@ impl Port {
         response
     }
 
+    async fn drop_if_too_large(&self, message: &[u8]) {
+        if self
+            .wires
+            .lock()
+            .message_bytes_max
+            .is_some_and(|max| message.len() > max)
+        {
+            std::future::pending().await
+        }
+    }
+
     async fn travel(&self, far: &ClusterId) {
         if *far != self.own.cluster && !self.wires.lock().instant {
             sleep(DELAY).await;
@@ -138,10 +151,12 @@ impl Link for Port {
                 return std::future::pending().await;
             };
             assert!([Expect::AnyCluster, Expect::Cluster(far.clone())].contains(&to.expect));
-            let mut response = self
-                .round_trip(&far, handle.exchange(&self.own, payload, deadline))
-                .await
-                .to_vec();
+            let serve = async {
+                self.drop_if_too_large(&payload).await;
+                handle.exchange(&self.own, payload, deadline).await
+            };
+            let mut response = self.round_trip(&far, serve).await.to_vec();
+            self.drop_if_too_large(&response).await;
             self.wires.lock().wrong_digests.pop_if(|digest| {
                 let at = response.windows(16).position(|bytes| *bytes == digest.0[8..24]);
                 at.inspect(|at| response[*at] ^= 1).is_some()

@@ -299,3 +299,23 @@ async fn failback_over_a_blocked_stream_is_refused_as_lagging() {
         "7 revisions behind",
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn both_clusters_report_a_stuck_hand_over_as_an_outage() {
+    let world = World::manual(1, &["b"]).await;
+    let outages = || ["a", "b"].map(|name| world.leader(name).replication.local_status().outage);
+    let operation = world.fail_over_until("a", "b", "handed_over").await;
+    // Probes pass, but no message that carries the hand-over does.
+    world.wires.lock().message_bytes_max = Some(256);
+    assert_eq!(outages(), [None, None]);
+    world.checking(|serving| serving.is_empty(), sleep(secs(16))).await;
+    for outage in outages() {
+        let expected = "the mesh takes no writes, because the hand-over from a to b is stuck";
+        assert_eq!(outage.as_deref(), Some(expected));
+    }
+    world.wires.lock().message_bytes_max = None;
+    world.ended("b", &operation).await;
+    world
+        .until(5, "the end of the outage", || outages() == [None, None])
+        .await;
+}

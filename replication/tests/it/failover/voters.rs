@@ -118,3 +118,19 @@ async fn status_reports_an_active_cluster_without_a_lease() {
     assert!(status().outage().contains("a has no lease"), "{:?}", status());
     assert!(status().next.ends_with("a --emergency --fencing manual --dry-run"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn passive_cluster_reports_that_the_active_one_has_no_lease() {
+    let world = World::leased(1, &["b", "c", "d"]).await;
+    let status = || world.leader("b").replication.local_status();
+    assert_eq!(status().outage, None);
+    world.isolate("c");
+    world.isolate("d");
+    sleep(secs(12)).await;
+    assert!(status().outage().contains("a has no lease"), "{:?}", status());
+    assert_eq!(status().next, "mesh replication status --in-cluster a");
+    world.heal();
+    world
+        .until(10, "the end of the outage", || status().outage.is_none())
+        .await;
+}
