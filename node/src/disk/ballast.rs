@@ -21,14 +21,14 @@ const CHUNK_BYTES: usize = 1 << 20;
 
 /// Returns the bytes that the ballast reserves: 0 if it is missing or sparse.
 pub(super) fn reserved_bytes(path: &Path) -> u64 {
-    let measure = |file: File| {
+    let measure = |file: File| -> io::Result<u64> {
         let metadata = file.metadata()?;
         // ZFS counts written blocks only seconds later, so random content is proof enough.
         let is_real = is_allocated(&metadata) || ends_in_data(&file, metadata.len())?;
         Ok(if is_real { metadata.len() } else { 0 })
     };
     match File::open(path) {
-        Ok(file) => measure(file).unwrap_or_else(|_: io::Error| 0),
+        Ok(file) => measure(file).unwrap_or(0),
         // A process that has run out of file descriptors must not lose its ballast too.
         Err(_) => std::fs::metadata(path).map_or(0, |metadata| metadata.len()),
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use meshkit_raft::engine::Table;
 use meshkit_raft::testing::{self, config};
-use meshkit_raft::{Config, Consistency};
+use meshkit_raft::{Config, Consistency, Threads};
 use statemachine::{NodeId, Revision};
 
 use crate::world::{World, peer, register, soon};
@@ -157,7 +157,7 @@ async fn a_wiped_voter_is_filled_again_under_the_same_leader() {
     assert_eq!(world.nodes[&wiped].view().state().mesh.peer_count(), 20);
 }
 
-/// Writes without a pause until node `node`, whose disks are empty, has recovered or was sent `attempts` snapshots.
+/// Keeps writing until node `node`, whose disks are empty, has recovered or was sent `attempts` snapshots.
 async fn rebuild_under_writes(world: &World, node: u64, attempts: usize) -> bool {
     let mut snapshots = 0;
     let mut sent = u64::MAX;
@@ -176,14 +176,15 @@ async fn rebuild_under_writes(world: &World, node: u64, attempts: usize) -> bool
         if snapshots > attempts {
             return false;
         }
-        tokio::time::sleep(Duration::from_millis(2)).await;
+        tokio::time::sleep(Duration::from_millis(25)).await;
     }
     false
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn log_is_kept_for_a_node_that_is_rebuilt_while_more_is_written_than_the_log_keeps() {
     let mut slow = short_log();
+    slow.threads = Threads::Inline;
     slow.net.snapshot_bytes_per_s = 50_000;
     let mut world = World::start(3, slow).await;
     for n in 0..200 {
@@ -216,4 +217,69 @@ async fn log_is_kept_for_a_node_that_is_rebuilt_while_more_is_written_than_the_l
         .await
         .unwrap()
         .unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn log_is_cut_on_a_node_that_restarts_before_every_snapshot() {
+    for loses_power in [false, true] {
+        let mut config = short_log();
+        config.threads = Threads::Inline;
+        config.state.flush_bytes = 8 << 10;
+        let mut world = World::start(1, config).await;
+        for n in 1..=200 {
+            world.propose(register(n)).await;
+            if n % 20 != 0 {
+                continue;
+            }
+            if loses_power {
+                world.disks[0].log.power_loss(|_| 0);
+                world.disks[0].state.power_loss(|_| 0);
+            }
+            world.nodes[&1].shutdown(Duration::from_secs(5)).await.ok();
+            world.boot(1).await;
+        }
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        world.agree().await;
+        let entries = world.disks[0].log.keys(Table::Log).len();
+        assert!(entries < 55, "{entries} entries; power loss: {loses_power}");
+        assert_eq!(world.nodes[&1].view().state().mesh.peer_count(), 200);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn leader_reports_a_stall_while_its_quorum_depends_on_a_rebuild() {
+    let mut slow = short_log();
+    slow.threads = Threads::Inline;
+    slow.net.snapshot_bytes_per_s = 3_000;
+    let mut world = World::start(3, slow).await;
+    for n in 0..120 {
+        world.propose(register(n)).await;
+    }
+    purged(&world).await;
+    let leader = world.leader().await;
+    let [wiped, down] = [0, 1].map(|at| world.followers(&leader)[at].node().0);
+    world.stop(wiped).await;
+    world.disks[wiped as usize - 1] = testing::Disks::default();
+    world.boot(wiped).await;
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    assert_eq!(leader.status().stall, None);
+
+    world.stop(down).await;
+    let deadline = tokio::time::Instant::now() + Duration::from_secs(3);
+    leader.propose(register(500), deadline).await.unwrap_err();
+    let status = leader.status();
+    assert_eq!(status.quorum.reachable, 2);
+    let stall = status.stall.unwrap();
+    let cause = format!("node {wiped} cannot count before catching up (no answer from node {down})");
+    assert!(stall.reason.contains(&cause), "{stall:?}");
+    assert!(stall.hint.contains(&format!("start node {down}")), "{stall:?}");
+
+    let mut status = leader.watch_status();
+    let caught_up = status.wait_for(|status| status.stall.is_none());
+    tokio::time::timeout(Duration::from_secs(300), caught_up)
+        .await
+        .unwrap()
+        .unwrap();
+    let deadline = tokio::time::Instant::now() + Duration::from_secs(1);
+    leader.propose(register(501), deadline).await.unwrap();
 }
