@@ -111,6 +111,10 @@ fn link_uses_http3_and_falls_back_to_http2_while_udp_is_dropped() {
         .region_mut(0)
         .restart_with(1, &[("MESHKIT_API__HTTP3", OsStr::new("false"))])
         .unwrap();
+    wait_until(SOON, "the restarted node", || {
+        regions.mesh(0, ["peers", "list"]).success()
+    })
+    .unwrap();
     replicates(&regions);
     shows(&regions, 1, r#""transport":"h2""#);
 
@@ -281,7 +285,10 @@ fn expired_certificates_end_open_links_until_they_are_renewed() {
         Wire::H1,
         tls(regions.region(0)),
     );
-    assert_eq!(health.bytes("/healthz").unwrap().status, 200);
+    wait_until(SOON, "the witness's renewed certificate", || {
+        health.bytes("/healthz").is_ok_and(|response| response.status == 200)
+    })
+    .unwrap();
 }
 
 #[test]

@@ -22,7 +22,7 @@ use tempfile::TempDir;
 
 use super::{
     wire::{Caller, Wire},
-    world::{SOON, agreed, caller, client, verify_audit, wait},
+    world::{SOON, agreed, caller, client, verify_audit},
 };
 use crate::released::{includes, path, text, unpacked};
 
@@ -217,7 +217,9 @@ fn a_map_of_shards_goes_on(mesh: &Mesh) {
         cache: Some(file),
         ..Options::default()
     };
-    wait(async {
+    // On one thread, the map's task cannot update the map before the cached revision is read.
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.unwrap().block_on(async {
         let map = ShardMap::start(&client(mesh, "observe"), options).await;
         let standing = map.standing();
         assert_eq!(standing.cache_refused, None);
@@ -352,7 +354,7 @@ fn settings_of_another_release_are_kept_shown_and_reset() {
     let (limit, rule) = ("limits.retired", "approvals.peers.retire");
     let settings = [(limit, 9), (rule, 2)].map(|(name, value)| (name.to_owned(), value));
     let mesh = restored("meshkit-node", &made(FEATURE_LEVEL, settings.into()));
-    let log = fs::read_to_string(&mesh.node(1).unwrap().log).unwrap();
+    let log = || fs::read_to_string(&mesh.node(1).unwrap().log).unwrap();
     let set = || mesh.mesh(["config", "list", "--set", "-o", "json"]).ok().unwrap();
     let listed = set();
     for name in [limit, rule] {
@@ -360,7 +362,8 @@ fn settings_of_another_release_are_kept_shown_and_reset() {
         let item = items.iter().find(|item| item["name"] == name).unwrap();
         assert_eq!(item["unit"], "unknown", "{item}");
         assert!(listed.stderr.contains(name), "{}", listed.stderr);
-        assert!(log.contains(name), "{log}");
+        let logged = wait_until(SOON, name, || log().contains(name));
+        assert!(logged.is_ok(), "{}", log());
     }
     // The rule's action is not known, so the rule counts for every action that can have one.
     let admin = caller(&mesh, 1, Wire::H2, "admin");

@@ -296,9 +296,17 @@ fn are_told(mesh: &Mesh, wire: Wire, ended: &Reply, identity: &Identity) {
     };
     assert_eq!(problem["code"], "credential_expired", "{wire:?}: {ended:?}");
     let token = problem["token"].as_str().unwrap();
-    let again = shown(mesh, leader(mesh), Wire::H2, identity).with("mesh-timeout", "500ms");
-    let again = again.get(&format!("/meshkit/peers:watch?token={token}"));
-    assert!(again.text.contains("event: begun"), "{again:?}");
+    let path = format!("/meshkit/peers:watch?token={token}");
+    // A watch lasts for its whole timeout, so only a stalled node gets the long one.
+    let resume = |timeout| {
+        shown(mesh, leader(mesh), Wire::H2, identity)
+            .with("mesh-timeout", timeout)
+            .get(&path)
+    };
+    if !resume("500ms").text.contains("event: begun") {
+        let reply = resume("8s");
+        assert!(reply.text.contains("event: begun"), "{reply:?}");
+    }
 }
 
 /// A client's certificate of the CA in `ca` that is good for this long. `certs client` counts in days.

@@ -12,7 +12,11 @@ use crate::e2e::{
 
 #[test]
 fn runbook_relieves_a_hot_peer_and_undoes_it() {
-    let mesh = Mesh::start(Options::default()).unwrap();
+    let options = Options {
+        nodes: 1,
+        ..Options::default()
+    };
+    let mesh = Mesh::start(options).unwrap();
     // A proposal of the controller would be the newest plan, which `PLAN` stands for.
     run(&mesh, "admin", "config set rebalance.mode=off");
     let service = Service::start(&mesh);

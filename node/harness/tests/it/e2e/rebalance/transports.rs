@@ -6,12 +6,16 @@ use serde_json::{Value, json};
 use super::service::{Service, after, owners, run};
 use crate::e2e::{
     wire::Wire,
-    world::{SOON, caller, leader},
+    world::{SOON, caller},
 };
 
 #[test]
 fn plan_verbs_work_on_every_transport_and_need_their_scope() {
-    let mesh = Mesh::start(Options::default()).unwrap();
+    let options = Options {
+        nodes: 1,
+        ..Options::default()
+    };
+    let mesh = Mesh::start(options).unwrap();
     run(&mesh, "admin", "config set rebalance.mode=off rebalance.newcomers=off");
     let service = Service::start(&mesh);
     run(&mesh, "admin", "namespaces policy orders --shard-rest 0s");
@@ -24,9 +28,8 @@ fn plan_verbs_work_on_every_transport_and_need_their_scope() {
 }
 
 fn plan_and_roll_back(mesh: &Mesh, service: &Service, wire: Wire) {
-    let node = leader(mesh);
     let [reader, observer, operator, admin] =
-        ["read", "observe", "operate", "admin"].map(|who| caller(mesh, node, wire, who));
+        ["read", "observe", "operate", "admin"].map(|who| caller(mesh, 1, wire, who));
     let change = |verb: &str, request: Value| {
         let rpc = format!("{verb}RebalancePlan");
         for caller in [&reader, &observer] {

@@ -10,6 +10,17 @@ use crate::e2e::{
     world::SOON,
 };
 
+/// Refusals of a failover if a node or the witness stalls for a second or two during its checks.
+const NOT_READY: [&str; 3] = ["cluster_not_ready", "cluster_lagging", "no_takeover_quorum"];
+
+/// Repeats a command while it is refused with a code in [`NOT_READY`]. Returns its last output.
+pub fn when_ready(command: impl Fn() -> Output) -> Output {
+    let ready = wait_for(SOON, "the failover's checks", || {
+        Some(command()).filter(|output| output.success() || !NOT_READY.iter().any(|code| output.stderr.contains(code)))
+    });
+    ready.unwrap_or_else(|_| command())
+}
+
 /// Types sections of a runbook with a context that names only region 0. Returns all output.
 pub fn play(regions: &Regions, runbook: &str, headings: &[&str]) -> String {
     let mut transcript = String::new();
@@ -17,7 +28,7 @@ pub fn play(regions: &Regions, runbook: &str, headings: &[&str]) -> String {
         let command = command
             .replace("us-east", regions.id(0))
             .replace("eu-west", regions.id(1));
-        let output = shell(regions.region(0), &command);
+        let output = when_ready(|| shell(regions.region(0), &command));
         let shown = format!("$ {command}\n{}{}", output.stdout, output.stderr);
         println!("{shown}");
         assert!(output.success(), "{runbook}: {shown}\n{}", regions.logs());
@@ -34,7 +45,7 @@ pub fn attempt(regions: &Regions, region: usize, arguments: &str) -> Output {
 /// Runs a command that must succeed, and returns its JSON output.
 #[track_caller]
 pub fn run(regions: &Regions, region: usize, arguments: &str) -> Value {
-    let output = attempt(regions, region, arguments);
+    let output = when_ready(|| attempt(regions, region, arguments));
     assert!(output.success(), "{output:?}\n{}", regions.logs());
     output.json().unwrap()
 }

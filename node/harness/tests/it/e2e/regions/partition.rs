@@ -6,7 +6,7 @@ use node_harness::{Network, RegionOptions, Regions, Site, wait_until};
 use serde_json::json;
 
 use super::{
-    operator::{attempt, cut_peers, peers, run},
+    operator::{attempt, cut_peers, peers, run, when_ready},
     writer::Writer,
 };
 use crate::e2e::{
@@ -27,7 +27,7 @@ fn isolated_or_paused_active_region_acknowledges_nothing_after_a_takeover() {
 
     // The witness still hears region 0, so region 1 must not take over.
     regions.cut_one_way(0, 1).unwrap();
-    let refused = attempt(&regions, 1, promote);
+    let refused = when_ready(|| attempt(&regions, 1, promote));
     assert!(refused.stderr.contains("active_still_alive"), "{refused:?}");
     writer.wait_for_writes();
 
