@@ -13,18 +13,18 @@ use std::{
 
 use bytes::Bytes;
 use jsonwebtoken::{Algorithm, EncodingKey, Header};
-use node_harness::{Mesh, Options};
+use node_harness::Mesh;
 use proto::v1::audit_record::Outcome;
 use serde_json::{Value, json};
 
 use super::{
     shared::on_one_mesh,
     wire::{Caller, Tls, Wire},
-    world::{audit, caller, dev_file, leader, registration, tls, unique},
+    world::{audit, caller, dev_file, leader, registration, stable_leader, tls, unique},
 };
 
 on_one_mesh! {
-    Options::default;
+    stable_leader;
     malformed_fields_are_named,
     malformed_ids_reach_nothing,
     unknown_fields_and_broken_json_are_refused,

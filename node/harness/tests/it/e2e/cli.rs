@@ -15,6 +15,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::{
+    drain::start_with_slow_drains,
     shared::on_one_mesh,
     wire::Wire,
     world::{SOON, admin, caller, client, drains_take, finished, leader, register, unique, wait},
@@ -30,7 +31,6 @@ on_one_mesh! {
     json_is_the_answer_unchanged,
     every_output_format_shows_a_peer,
     labels_are_set_and_removed,
-    operations_are_listed_watched_and_cancelled,
     who_may_do_what,
     the_context_says_where_each_value_comes_from,
     a_token_is_never_shown,
@@ -269,7 +269,10 @@ fn labels_are_set_and_removed(mesh: &Mesh) {
     assert_eq!(labels(mesh), json!({ "b": "3" }));
 }
 
-fn operations_are_listed_watched_and_cancelled(mesh: &Mesh) {
+#[test]
+fn operations_are_listed_watched_and_cancelled() {
+    let mesh = &start_with_slow_drains();
+    register(mesh, "spare");
     let id = unique("operated");
     register(mesh, &id);
     let operation = |id: &str| {
@@ -288,11 +291,18 @@ fn operations_are_listed_watched_and_cancelled(mesh: &Mesh) {
         .unwrap()
         .stdout;
     assert!(running.contains(&first), "{running}");
-    let watched = mesh
-        .mesh(["operations", "watch", &first, "-o", "jsonl"])
+    let output = mesh.scratch().join("watch.jsonl");
+    let mut command = mesh.programs().command("mesh");
+    command.args(["operations", "watch", &first, "-o", "jsonl"]);
+    command.env("MESH_CONTEXT", mesh.context("admin")).stdin(Stdio::null());
+    command.stdout(File::create(&output).unwrap());
+    let mut watching = Running::start(command).unwrap();
+    wait_until(SOON, "the first version", || !fs::read(&output).unwrap().is_empty()).unwrap();
+    mesh.mesh(["peers", "drain", &id, "--force", "--confirm", &id, "--reason", "now"])
         .ok()
-        .unwrap()
-        .stdout;
+        .unwrap();
+    assert_eq!(watching.wait(SOON).unwrap().code(), Some(0));
+    let watched = fs::read_to_string(&output).unwrap();
     let versions: Vec<Value> = watched
         .lines()
         .map(|line| serde_json::from_str(line).unwrap())
@@ -324,7 +334,7 @@ fn operations_are_listed_watched_and_cancelled(mesh: &Mesh) {
 /// Ctrl-C detaches, says so, and the operation goes on. On a mesh of its own, where a drain takes for ever.
 #[test]
 fn an_interrupted_watch_only_detaches() {
-    let mesh = &Mesh::start(drains_take(Duration::from_secs(300))).unwrap();
+    let mesh = &start_with_slow_drains();
     let id = unique("detached");
     register(mesh, &id);
     let at = admin(mesh);
@@ -423,7 +433,7 @@ const OVER: &str = "[over]";
 /// Consent at a terminal: asked for, declined, interrupted, given; and Ctrl-C while it waits only detaches.
 #[test]
 fn a_terminal_is_asked_and_may_leave() {
-    let mesh = &Mesh::start(drains_take(Duration::from_secs(300))).unwrap();
+    let mesh = &start_with_slow_drains();
     let id = unique("asked");
     let before = register(mesh, &id);
     let at = admin(mesh);

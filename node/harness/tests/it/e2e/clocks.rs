@@ -312,11 +312,11 @@ fn a_year_off(leads: bool, offset_s: i64) {
     world.is_led_by_another();
     if !leads {
         // It told of itself while it still spoke with the others; now it does not even let itself be asked.
-        let log = fs::read_to_string(&world.mesh.node(world.odd).unwrap().log).unwrap();
-        assert!(
-            log.contains("a node connection is refused") && log.contains("has expired"),
-            "{log}"
-        );
+        wait_until(SOON, "a refused connection in the log", || {
+            let log = fs::read_to_string(&world.mesh.node(world.odd).unwrap().log).unwrap();
+            log.contains("a node connection is refused") && log.contains("has expired")
+        })
+        .unwrap();
     }
     world.is_replayed();
     world.load.goes_on("writes with the clock off");

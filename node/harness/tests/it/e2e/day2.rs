@@ -491,6 +491,7 @@ fn the_service_manager_hears_of_a_start_a_life_and_a_stop() {
     let path = directory.path().join("notify");
     let socket = UnixDatagram::bind(&path).unwrap();
     socket.set_read_timeout(Some(SOON)).unwrap();
+    let (heartbeat, heartbeats) = std::sync::mpsc::channel();
     let told = std::thread::spawn(move || {
         let mut told = Vec::new();
         let mut message = [0; 4096];
@@ -498,6 +499,9 @@ fn the_service_manager_hears_of_a_start_a_life_and_a_stop() {
         while Instant::now() < until {
             let length = socket.recv(&mut message).expect("the node falls silent");
             told.push(String::from_utf8(message[..length].to_vec()).unwrap());
+            if message[..length] == *b"WATCHDOG=1" {
+                heartbeat.send(()).unwrap();
+            }
             if told.last().is_some_and(|last| last.starts_with("STOPPING=1")) {
                 return told;
             }
@@ -514,7 +518,7 @@ fn the_service_manager_hears_of_a_start_a_life_and_a_stop() {
     .unwrap();
     for _ in 0..5 {
         register(&mesh, &unique("alive"));
-        std::thread::sleep(Duration::from_millis(400));
+        heartbeats.recv_timeout(SOON).unwrap();
     }
     mesh.stop().unwrap();
     let told = told.join().unwrap();

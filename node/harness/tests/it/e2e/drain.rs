@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use node_harness::{Mesh, wait_for};
+use node_harness::{Mesh, Options, wait_for};
 use proto::v1::{AuditRecord, Operation, audit_record, operation, peer};
 use serde_json::json;
 
@@ -17,9 +17,17 @@ use super::{
 on_one_mesh! {
     || drains_take(Duration::from_millis(1_000));
     the_cli_drains_through_any_node,
-    a_cancelled_drain_is_unwound,
     an_undrained_peer_is_as_it_was_before,
     draining_twice_follows_the_same_operation,
+}
+
+/// Starts one node whose drains stay on their first step for longer than a test runs, unless they are forced.
+pub fn start_with_slow_drains() -> Mesh {
+    let options = Options {
+        nodes: 1,
+        ..drains_take(Duration::from_secs(300))
+    };
+    Mesh::start(options).unwrap()
 }
 
 /// `mesh peers drain --wait` through each node, leader or not.
@@ -60,7 +68,10 @@ fn the_cli_drains_through_any_node(mesh: &Mesh) {
 }
 
 /// M11: cancelling unwinds, whichever way it is asked for, and is audited.
-fn a_cancelled_drain_is_unwound(mesh: &Mesh) {
+#[test]
+fn a_cancelled_drain_is_unwound() {
+    let mesh = &start_with_slow_drains();
+    register(mesh, "spare");
     for by_operation in [true, false] {
         for cordoned in [true, false] {
             let id = unique("cancelled");

@@ -4,7 +4,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     process::Stdio,
-    time::{Duration, Instant, SystemTime},
+    time::{Duration, SystemTime},
 };
 
 use node_harness::{Mesh, wait_for};
@@ -17,6 +17,7 @@ use proto::v1::{
 use serde_json::{Value, json};
 
 use super::{
+    drain::start_with_slow_drains,
     shared::on_one_mesh,
     wire::Wire,
     world::{SOON, admin, agreed, audit, caller, client, drains_take, finished, leader, unique, verify_audit, wait},
@@ -25,7 +26,6 @@ use super::{
 on_one_mesh! {
     || drains_take(Duration::from_millis(1_500));
     a_deadline_fails_the_drain_and_returns_the_peer,
-    force_takes_admin_and_its_name_and_waits_for_nobody,
     a_waiter_sees_that_several_drains_were_cancelled,
     every_check_is_shown_over_every_wire,
     selectors_work_on_several,
@@ -119,7 +119,9 @@ fn a_deadline_fails_the_drain_and_returns_the_peer(mesh: &Mesh) {
     assert!(expired.count() >= 2);
 }
 
-fn force_takes_admin_and_its_name_and_waits_for_nobody(mesh: &Mesh) {
+#[test]
+fn force_takes_admin_and_its_name_and_waits_for_nobody() {
+    let mesh = &start_with_slow_drains();
     let (selector, peers) = group(mesh, 2);
     let id = &peers[0];
     for wire in Wire::ALL {
@@ -148,9 +150,8 @@ fn force_takes_admin_and_its_name_and_waits_for_nobody(mesh: &Mesh) {
         audit(mesh).into_iter().find(|record| record.detail.contains(&named))
     });
     noted.unwrap();
-    // A drain that hangs is forced on: its settling time alone would be three seconds.
+    // Forcing a running drain skips its settling time, which is far longer than the timeout.
     let running = admin(mesh).call("DrainPeer", json!({ "id": id })).ok();
-    let began = Instant::now();
     mesh.mesh([
         "peers",
         "drain",
@@ -161,10 +162,11 @@ fn force_takes_admin_and_its_name_and_waits_for_nobody(mesh: &Mesh) {
         "--reason",
         "now",
         "--wait",
+        "--timeout",
+        "30s",
     ])
     .ok()
     .unwrap();
-    assert!(began.elapsed() < Duration::from_millis(2_500), "{:?}", began.elapsed());
     let ended = finished(mesh, running.str("operation"));
     assert!(ended.forced && ended.detail.contains("forced"), "{ended:?}");
     let record = audit(mesh)

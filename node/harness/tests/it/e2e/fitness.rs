@@ -190,11 +190,8 @@ fn one_full_disk_stops_nobody() {
     let filler = fill(&data, "FILLER", SOFT / 2);
     until_alarms(&mesh, &[("NOSPACE", full)]);
     wait_until(SOON, "another to lead", || leader(&mesh) != full).unwrap();
-    assert!(metric(
-        &mesh,
-        full,
-        &format!("meshkit_alarm{{name=\"NOSPACE\",node=\"{full}\"}} 1")
-    ));
+    let alarm = format!("meshkit_alarm{{name=\"NOSPACE\",node=\"{full}\"}} 1");
+    wait_until(SOON, "the alarm metric", || metric(&mesh, full, &alarm)).unwrap();
     let seen = play(&mut mesh, full, RUNBOOK, "See", &[0]);
     assert!(seen[0].stdout.contains("bytes are free"), "{seen:?}");
     assert!(seen.iter().all(|shown| shown.stdout.contains("NOSPACE")), "{seen:?}");

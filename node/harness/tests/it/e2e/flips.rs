@@ -11,7 +11,7 @@ use std::{
 };
 
 use api_client::{Client, methods::GetPeer};
-use node_harness::{Mesh, wait_until};
+use node_harness::{Mesh, wait_for, wait_until};
 use proto::v1::{GetPeerRequest, PatchPeerRequest};
 use rustix::process::Signal;
 use serde_json::json;
@@ -298,7 +298,9 @@ fn set_aside_and_built_anew(mesh: &mut Mesh, victim: u64) {
     assert!(mesh.is_running(victim).unwrap(), "it stopped instead");
     let reader = client(mesh, "read");
     let request = GetPeerRequest { id: "p1".to_owned() };
-    let refused = wait(reader.call::<GetPeer>(request, only(mesh, victim))).unwrap_err();
+    // The victim may apply the alarm later than the leader.
+    let read = || wait(reader.call::<GetPeer>(request.clone(), only(mesh, victim)));
+    let refused = wait_for(SOON, "a refused read", || read().err()).unwrap();
     assert_eq!(refused.code(), "unavailable");
     assert!(
         refused.detail().contains("its state is damaged") && refused.hint().contains("corrupt-node"),

@@ -23,7 +23,7 @@ use super::{
     http3::{address, resident},
     shared::on_one_mesh,
     wire::{Wire, runtime},
-    world::{SOON, caller, follower, tls},
+    world::{SOON, caller, follower, stable_leader, tls},
 };
 
 /// Small enough for a test to go over.
@@ -52,17 +52,16 @@ on_one_mesh! {
 
 fn hasty() -> Options {
     let set = |name: &str, value: u64| (format!("MESHKIT_{name}"), value.to_string());
-    Options {
-        environment: vec![
-            set("TLS__HANDSHAKES_MAX", HANDSHAKES as u64),
-            set("TLS__HANDSHAKE_TIMEOUT_MS", HURRY_MS),
-            set("LIMITS__STREAMS_PER_CONNECTION_MAX", STREAMS.into()),
-            set("LIMITS__HEADER_BYTES_MAX", HEADER_BYTES),
-            set("API__WRITE_TIMEOUT_MS", HURRY_MS),
-            set("API__IDLE_TIMEOUT_ANONYMOUS_MS", HURRY_MS),
-        ],
-        ..Options::default()
-    }
+    let mut options = stable_leader();
+    options.environment.extend([
+        set("TLS__HANDSHAKES_MAX", HANDSHAKES as u64),
+        set("TLS__HANDSHAKE_TIMEOUT_MS", HURRY_MS),
+        set("LIMITS__STREAMS_PER_CONNECTION_MAX", STREAMS.into()),
+        set("LIMITS__HEADER_BYTES_MAX", HEADER_BYTES),
+        set("API__WRITE_TIMEOUT_MS", HURRY_MS),
+        set("API__IDLE_TIMEOUT_ANONYMOUS_MS", HURRY_MS),
+    ]);
+    options
 }
 
 /// Frames of HTTP/2 (RFC 9113 §6).

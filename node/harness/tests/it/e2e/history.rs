@@ -61,7 +61,6 @@ fn history_is_let_go_of_and_what_is_kept_is_whole() {
     write(&mesh, 10);
     let exported = mesh.scratch().join("checkpoints.json");
     let exported = exported.to_str().unwrap();
-    mesh.mesh(["audit", "checkpoints", "--out", exported]).ok().unwrap();
     let (to, _) = agreed(&mesh);
     let pages = json!({ "limit": 5 });
     let observe = caller(&mesh, leader(&mesh), Wire::H2, "observe");
@@ -70,6 +69,8 @@ fn history_is_let_go_of_and_what_is_kept_is_whole() {
     let old_config = leads.call("ListConfigVersions", json!({ "limit": 50 })).ok();
 
     refused_before_its_time(&mesh, to);
+    // The export must include the last checkpoint below `to`, which the leader signs in the background.
+    mesh.mesh(["audit", "checkpoints", "--out", exported]).ok().unwrap();
     let floor_now = compacted(&mesh, to);
     assert!(floor_now > 5 && floor_now <= to, "{floor_now} of {to}");
     for node in mesh.ids() {
@@ -140,18 +141,17 @@ fn refused_before_its_time(mesh: &Mesh, to: u64) {
 
 /// Compacts as soon as it may be; a dry run says the same before.
 fn compacted(mesh: &Mesh, to: u64) -> u64 {
-    let at = at(mesh, Wire::Grpc);
     let request = |dry: bool| json!({ "revision": to, "dryRun": dry, "reason": "room", "ticket": "CHG-3" });
     // Mesh time moves with commands: a dry run looks at the last one.
     let dry = wait_for(NEEDED * 3, "history old enough", || {
         std::thread::sleep(Duration::from_millis(500));
         register(mesh, &unique("tick"));
-        let reply = at.call("CompactHistory", request(true));
+        let reply = at(mesh, Wire::Grpc).call("CompactHistory", request(true));
         reply.is_ok().then_some(reply)
     });
     let dry = dry.unwrap();
     assert_eq!(floor(mesh, leader(mesh)), 1, "a dry run changes nothing");
-    let wet = at.call("CompactHistory", request(false)).ok();
+    let wet = at(mesh, Wire::Grpc).call("CompactHistory", request(false)).ok();
     assert_eq!(wet.json["oldestRevision"], dry.json["oldestRevision"]);
     wet.json["oldestRevision"].as_u64().unwrap()
 }

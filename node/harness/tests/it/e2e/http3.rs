@@ -24,7 +24,7 @@ use tokio::{net::UdpSocket, task::JoinHandle};
 use super::{
     shared::on_one_mesh,
     wire::{Caller, Wire, runtime},
-    world::{SOON, audit, caller, follower, leader, registration, tls, unique},
+    world::{SOON, audit, caller, follower, leader, registration, stable_leader, tls, unique},
 };
 
 /// Small enough for a test to go over.
@@ -53,18 +53,17 @@ on_one_mesh! {
 
 fn hasty() -> Options {
     let set = |name: &str, value: u64| (format!("MESHKIT_{name}"), value.to_string());
-    Options {
-        environment: vec![
-            set("TLS__HANDSHAKES_MAX", HANDSHAKES as u64),
-            set("TLS__HANDSHAKE_TIMEOUT_MS", HURRY_MS),
-            set("LIMITS__QUIC_HANDSHAKES_UNPROVED_MAX", 2),
-            set("LIMITS__STREAMS_PER_CONNECTION_MAX", STREAMS as u64),
-            set("LIMITS__HEADER_BYTES_MAX", HEADER_BYTES as u64),
-            set("API__WRITE_TIMEOUT_MS", HURRY_MS),
-            set("API__IDLE_TIMEOUT_ANONYMOUS_MS", HURRY_MS),
-        ],
-        ..Options::default()
-    }
+    let mut options = stable_leader();
+    options.environment.extend([
+        set("TLS__HANDSHAKES_MAX", HANDSHAKES as u64),
+        set("TLS__HANDSHAKE_TIMEOUT_MS", HURRY_MS),
+        set("LIMITS__QUIC_HANDSHAKES_UNPROVED_MAX", 2),
+        set("LIMITS__STREAMS_PER_CONNECTION_MAX", STREAMS as u64),
+        set("LIMITS__HEADER_BYTES_MAX", HEADER_BYTES as u64),
+        set("API__WRITE_TIMEOUT_MS", HURRY_MS),
+        set("API__IDLE_TIMEOUT_ANONYMOUS_MS", HURRY_MS),
+    ]);
+    options
 }
 
 /// Where a node's API is.
@@ -522,6 +521,7 @@ fn requests_that_never_become_whole_are_counted(mesh: &Mesh) {
         panic!("{closed}")
     };
     assert_eq!(why.error_code.into_inner(), Code::H3_EXCESSIVE_LOAD.value());
+    wait_until(SOON, "the metric", || cut(mesh, node, "faults") > before).unwrap();
     assert_eq!(cut(mesh, node, "faults"), before + 1);
     others_are_served(mesh, node);
 }
@@ -608,6 +608,7 @@ fn who_reads_nothing_is_cut_off(mesh: &Mesh) {
         // What there is of the answer is not taken for all of it.
         assert!(answer.collect().await.is_err());
     });
+    wait_until(SOON, "the metric", || cut(mesh, node, "stalled") > before).unwrap();
     assert_eq!(cut(mesh, node, "stalled"), before + 1);
     others_are_served(mesh, node);
 }
@@ -616,13 +617,13 @@ fn who_asks_nothing_is_sent_away(mesh: &Mesh) {
     let node = follower(mesh);
     let before = cut(mesh, node, "idle");
     runtime().block_on(async {
+        let start = Instant::now();
         let silent = connected(mesh, node).await;
         let known = connected(mesh, node).await;
         let answer = soon(known.send(get(mesh, "read", "/meshkit/peers?limit=1")))
             .await
             .unwrap();
         assert_eq!(answer.status(), 200);
-        let start = Instant::now();
         soon(silent.connection().closed()).await;
         assert!(
             start.elapsed() > Duration::from_millis(HURRY_MS / 2),
@@ -635,7 +636,7 @@ fn who_asks_nothing_is_sent_away(mesh: &Mesh) {
             .unwrap();
         assert_eq!(answer.status(), 200);
     });
-    assert!(cut(mesh, node, "idle") > before);
+    wait_until(SOON, "the metric", || cut(mesh, node, "idle") > before).unwrap();
 }
 
 #[test]
@@ -671,7 +672,10 @@ fn what_is_under_way_is_answered_when_a_node_stops() {
             outcomes
         })
     };
-    std::thread::sleep(Duration::from_millis(300));
+    wait_until(SOON, "several writes", || {
+        at.call("GetPeer", json!({ "id": id })).json["version"].as_u64() > Some(4)
+    })
+    .unwrap();
     mesh.signal(node, Signal::TERM).unwrap();
     mesh.wait_ended(node, SOON).unwrap();
     let outcomes = runtime().block_on(soon(busy)).unwrap();
