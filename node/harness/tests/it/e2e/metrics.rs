@@ -39,9 +39,11 @@ fn documented() -> Said {
 
 /// A scrape of the leader, once it has looked at its members.
 fn scrape(mesh: &Mesh) -> String {
-    let leader = leader(mesh);
     let seen = wait_for(SOON, "the leader's view of the clocks", || {
-        let text = caller(mesh, leader, Wire::H2, "observe").get("/metrics").ok().text;
+        let text = caller(mesh, leader(mesh), Wire::H2, "observe")
+            .get("/metrics")
+            .ok()
+            .text;
         text.contains("meshkit_clock_offset_seconds{").then_some(text)
     });
     seen.unwrap()

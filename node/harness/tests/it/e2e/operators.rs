@@ -1,7 +1,7 @@
 //! Many operators at one record (M2, M12): one wins per version, the others hear what the record is now. That they lose no
 //! change among them is tested in `jepsen-style-tests/` (`operators`).
 
-use std::{sync::Barrier, thread, time::Duration};
+use std::{sync::Barrier, thread};
 
 use node_harness::Mesh;
 use serde_json::json;
@@ -9,11 +9,11 @@ use serde_json::json;
 use super::{
     shared::on_one_mesh,
     wire::Wire,
-    world::{admin, agreed, audit, caller, drains_take, register, unique, verify_audit},
+    world::{admin, agreed, audit, caller, register, stable_leader, unique, verify_audit},
 };
 
 on_one_mesh! {
-    || drains_take(Duration::from_millis(100));
+    stable_leader;
     one_of_twenty_wins_each_version,
 }
 

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use node_harness::{Mesh, Options, wait_until};
+use node_harness::{Mesh, wait_until};
 use proto::methods::Scope;
 use serde_json::{Value, json};
 
@@ -12,14 +12,14 @@ use super::{
     peers::Alive,
     shared::on_one_mesh,
     wire::{Caller, Reply, Wire, method},
-    world::{SOON, admin, caller, follower, leader, unique},
+    world::{SOON, admin, caller, follower, leader, stable_leader, unique},
 };
 
 /// Both forms of the API over HTTP/2 and HTTP/3.
 const WIRES: [Wire; 4] = [Wire::H2, Wire::Grpc, Wire::H3, Wire::GrpcH3];
 
 on_one_mesh! {
-    Options::default;
+    stable_leader;
     every_scope_may_what_it_may,
     lists_are_the_same_over_every_wire_and_on_every_node,
     pages_show_one_revision_while_shards_change,

@@ -325,7 +325,7 @@ fn rolling_restart_under_load_loses_no_response_and_applies_nothing_twice() {
 
 #[test]
 fn a_leader_that_stops_answers_its_own_changes() {
-    let mut mesh = Mesh::start(Options::default()).unwrap();
+    let mut mesh = Mesh::start(patient()).unwrap();
     let led = leader(&mesh);
     let others: Vec<u64> = mesh.ids().into_iter().filter(|node| *node != led).collect();
     // One is the request for the metrics.

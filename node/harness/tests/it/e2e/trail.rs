@@ -3,15 +3,16 @@
 
 use std::{
     collections::BTreeSet,
-    fs,
+    fs, io,
     path::{Path, PathBuf},
     time::Duration,
 };
 
-use node_harness::{Mesh, Options, wait_for};
+use node_harness::{Mesh, Options, wait_for, wait_until};
 use serde_json::{Value, json};
 
 use super::{
+    watching::Watching,
     wire::Wire,
     world::{SOON, agreed, audit, caller, client, follower, leader, register, registration, wait},
 };
@@ -23,7 +24,11 @@ pub fn lines(directory: &Path) -> Vec<Value> {
         .map(|entry| entry.unwrap().path())
         .collect();
     files.sort();
-    let text: String = files.iter().map(|file| fs::read_to_string(file).unwrap()).collect();
+    let text = match files.iter().map(fs::read_to_string).collect::<io::Result<String>>() {
+        // The node rotated a file away after it was listed.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return lines(directory),
+        text => text.unwrap(),
+    };
     // The last line may be on its way.
     let whole = text.rfind('\n').map_or("", |end| &text[..end]);
     whole.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
@@ -132,7 +137,9 @@ fn each_node_keeps_the_trail_in_files_without_gap_or_repeat() {
     });
     let kept = kept.unwrap();
     assert!(kept.windows(2).all(|two| two[0].0 + 1 == two[1].0), "{kept:?}");
-    assert!(fs::read_dir(files_of(&mesh, other)).unwrap().count() <= 3);
+    // Rotation creates the next file before it removes the oldest.
+    let files = || fs::read_dir(files_of(&mesh, other)).unwrap().count();
+    wait_until(SOON, "at most three files", || files() <= 3).unwrap();
     mesh.stop().unwrap();
 }
 
@@ -208,14 +215,9 @@ fn an_export_verifies_without_the_mesh_and_tail_shows_the_same() {
         .ok()
         .unwrap();
     // Followed on a terminal, it is the same.
-    let tail = mesh
-        .mesh(["audit", "tail", "--all", "--for", "3s", "-o", "jsonl"])
-        .ok()
-        .unwrap();
-    let messages = tail
-        .stdout
-        .lines()
-        .map(|line| serde_json::from_str::<Value>(line).unwrap());
+    let last_hash = format!(r#""hash":"{}""#, trail.last().unwrap().hash);
+    let tail = Watching::start(&mesh, &["audit", "tail", "--all", "-o", "jsonl"]).wait_for_text(&last_hash);
+    let messages = tail.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     let seen: Vec<(u64, String)> = messages
         .filter_map(|message| {
             let record = message.get("record")?;
@@ -227,11 +229,8 @@ fn an_export_verifies_without_the_mesh_and_tail_shows_the_same() {
         .map(|record| (record.revision, record.hash.clone()))
         .collect();
     assert_eq!(seen[..expected.len()], expected[..]);
-    let one = mesh
-        .mesh(["audit", "tail", "--all", "--for", "2s", "--target", "peer/p3"])
-        .ok()
-        .unwrap();
-    assert_eq!(one.stdout.lines().count(), 2, "a header and a line: {}", one.stdout);
+    let one = Watching::start(&mesh, &["audit", "tail", "--all", "--target", "peer/p3"]).wait_for_text("peer/p3");
+    assert_eq!(one.lines().count(), 2, "a header and a line: {one}");
     let verify = |file: &Path, more: &[&str]| {
         let mut arguments = vec!["audit", "verify", "--file", file.to_str().unwrap(), "-o", "json"];
         arguments.extend_from_slice(more);

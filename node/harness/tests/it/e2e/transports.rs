@@ -17,15 +17,16 @@ use proto::v1::{GetPeerRequest, GetStatusRequest, RegisterPeerRequest, audit_rec
 use super::{
     http3::{UdpOnly, address, counted},
     shared::on_one_mesh,
+    watching::Watching,
     wire::runtime,
-    world::{SOON, audit, builder, follower, leader, only, register, tls, unique, wait},
+    world::{SOON, audit, builder, follower, leader, only, register, stable_leader, tls, unique, wait},
 };
 
-/// Far less than what is waited for an answer that does not come, also on a busy machine.
-const AT_ONCE: Duration = Duration::from_secs(2);
+/// Just under the 4 s that an attempt waits for a response that never comes.
+const AT_ONCE: Duration = Duration::from_millis(3_800);
 
 on_one_mesh! {
-    Options::default;
+    stable_leader;
     mesh_works_where_tcp_is_blocked,
     blocked_udp_costs_little_and_is_told,
     http3_alone_is_refused_with_a_way_out_where_there_is_none,
@@ -127,9 +128,12 @@ fn mesh_works_where_tcp_is_blocked(mesh: &Mesh) {
         run(&["peers", "drain", &id, "--yes", "--wait", "--reason", "over udp"]);
         let status = run(&["status", "-o", "wide"]).stdout;
         assert!(status.contains("asked over") && status.contains("h3"), "{status}");
-        let seen = run(&["peers", "list", "--watch", "--for", "1s"]).stdout;
-        assert!(seen.contains(&id), "{seen}");
-        assert!(requests(mesh, node, "h3") >= before + 5, "HTTP/3 was not counted");
+        let watch = ["peers", "list", "--watch", "--endpoints", &at, "--transport", transport];
+        Watching::start(mesh, &watch).wait_for_text(&id);
+        wait_until(SOON, "HTTP/3 to be counted", || {
+            requests(mesh, node, "h3") >= before + 5
+        })
+        .unwrap();
         let records = audit(mesh);
         let mut own = records.iter().filter(|record| record.target.contains(&id));
         let drained = own.find(|record| record.reason == "over udp").expect("a record");

@@ -200,8 +200,9 @@ fn dash_is_standard_output_and_standard_input() {
     command
         .env("MESH_CONTEXT", mesh.context("admin"))
         .args(["backup", "save", "-"]);
-    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    drop(child.stdout.take());
+    let (reader, writer) = std::io::pipe().unwrap();
+    drop(reader);
+    let child = command.stdout(writer).stderr(Stdio::piped()).spawn().unwrap();
     let done = child.wait_with_output().unwrap();
     assert!(done.status.code() == Some(141) && done.stderr.is_empty(), "{done:?}");
 

@@ -15,11 +15,12 @@ use proto::v1::{CordonPeerRequest, PatchPeerRequest};
 use serde_json::{Value, json};
 
 use super::{
+    drain::start_with_slow_drains,
     shared::on_one_mesh,
     wire::{Caller, Reply, Wire, encoded, method},
     world::{
-        SOON, admin, agreed, audit, builder, caller, drains_take, follower, leader, only, register, registration,
-        timeless, tls, unique, verify_audit, wait,
+        SOON, admin, agreed, audit, builder, caller, follower, leader, only, register, registration,
+        stable_leader_with_drains, timeless, tls, unique, verify_audit, wait,
     },
 };
 
@@ -36,7 +37,7 @@ mod world;
 #[test]
 fn every_verb_over_every_wire() {
     // Long enough for a drain to be under way when it is looked at.
-    let mut mesh = Mesh::start(drains_take(Duration::from_secs(5))).unwrap();
+    let mut mesh = Mesh::start(stable_leader_with_drains(Duration::from_secs(5))).unwrap();
     let full = follower(&mesh);
     // More than any disk has.
     let soft = [("MESHKIT_STORAGE__DISK_SOFT_BYTES", OsStr::new("1099511627776"))];
@@ -61,13 +62,12 @@ fn every_verb_over_every_wire() {
 }
 
 on_one_mesh! {
-    || drains_take(Duration::from_millis(700));
+    || stable_leader_with_drains(Duration::from_secs(2));
     every_verb_at_the_leader,
     every_verb_carried_by_a_follower,
     followers_name_the_leader_and_change_nothing,
     clients_follow_the_leader,
     every_read_on_every_node,
-    a_dry_run_shows_what_the_commit_does,
     a_dry_run_is_refused_as_the_commit_is,
     a_stale_etag_names_the_current_one,
     a_retry_is_answered_as_the_first_was,
@@ -415,7 +415,10 @@ fn request_for(rpc: &str, peer: &str) -> Value {
 }
 
 /// M9: a dry run is the same code: the commit at the position that it names makes the same record.
-fn a_dry_run_shows_what_the_commit_does(mesh: &Mesh) {
+#[test]
+fn a_dry_run_shows_what_the_commit_does() {
+    let mesh = &start_with_slow_drains();
+    register(mesh, "spare");
     let by_rest = unique("dry");
     let by_grpc = unique("dry");
     for (wire, id) in [(Wire::H2, &by_rest), (Wire::Grpc, &by_grpc)] {
@@ -431,6 +434,8 @@ fn a_dry_run_shows_what_the_commit_does(mesh: &Mesh) {
         let draining = twice("DrainPeer", json!({ "id": id, "reason": "r" }));
         twice("CancelOperation", json!({ "id": draining.str("operation") }));
         let draining = twice("DrainPeer", json!({ "id": id }));
+        let force = json!({ "id": id, "force": true, "confirm": id, "reason": "skip the settling time" });
+        at.call("DrainPeer", force).ok();
         follow(&at, draining.str("operation"));
         twice("UndrainPeer", json!({ "id": id }));
         twice("DeregisterPeer", json!({ "id": id }));
@@ -811,7 +816,8 @@ fn a_long_poll_ends_with_the_operation(mesh: &Mesh) {
 /// Anonymous probes say only whether; metrics need `observe`; the contract is there as OpenAPI and by reflection.
 fn health_metrics_and_contract_are_served(mesh: &Mesh) {
     for node in mesh.ids() {
-        for wire in [Wire::H1, Wire::H2] {
+        // HTTP/2 goes first, because the metrics must show a request over it.
+        for wire in [Wire::H2, Wire::H1] {
             let nobody = Caller::new(&mesh.node(node).unwrap().api, wire, tls(mesh));
             assert_eq!(nobody.get("/livez").status, 200);
             assert_eq!(nobody.get("/readyz").status, 200);

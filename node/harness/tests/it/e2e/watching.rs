@@ -7,7 +7,7 @@ use std::{
     process::Stdio,
 };
 
-use node_harness::{Mesh, Options, Running, wait_until};
+use node_harness::{Mesh, Options, Running, wait_for, wait_until};
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -38,6 +38,15 @@ impl Watching {
 
     fn shown(&self) -> String {
         fs::read_to_string(&self.seen).unwrap()
+    }
+
+    /// Waits until the output contains `text` and ends with a whole line. Returns the output.
+    pub fn wait_for_text(&self, text: &str) -> String {
+        let found = wait_for(SOON, text, || {
+            let shown = self.shown();
+            (shown.contains(text) && shown.ends_with('\n')).then_some(shown)
+        });
+        found.unwrap_or_else(|error| panic!("{error}: {}{:?}", self.shown(), fs::read_to_string(&self.said)))
     }
 
     /// The whole documents that came so far.
@@ -149,12 +158,12 @@ fn lists_are_watched_by_people() {
     );
 
     // A watch with an end ends well; names and documents have one line each.
-    let names = mesh.mesh(["watch", "--snapshot", "--for", "2s", "-o", "name"]);
-    let names = names.ok().unwrap().stdout;
+    mesh.mesh(["watch", "--snapshot", "--for", "1s"]).ok().unwrap();
+    mesh.mesh(["config", "list", "--watch", "--for", "1s"]).ok().unwrap();
+    let names = Watching::start(&mesh, &["watch", "--snapshot", "-o", "name"]).wait_for_text(&there);
     assert!(names.lines().any(|line| line == format!("peer/{there}")), "{names}");
     for list in ["operations", "clusters", "approvals", "config"] {
-        let shown = mesh.mesh([list, "list", "--watch", "--for", "1s", "-o", "jsonl"]);
-        let shown = shown.ok().unwrap().stdout;
+        let shown = Watching::start(&mesh, &[list, "list", "--watch", "-o", "jsonl"]).wait_for_text("begun");
         let first: Value = serde_json::from_str(shown.lines().next().unwrap()).unwrap();
         assert_eq!(first["begun"]["cluster"], "dev-1", "{list}: {shown}");
     }

@@ -40,6 +40,13 @@ pub fn stable_leader() -> Options {
     }
 }
 
+/// Combines [`stable_leader`] and [`drains_take`].
+pub fn stable_leader_with_drains(settle: Duration) -> Options {
+    let mut options = stable_leader();
+    options.environment.extend(drains_take(settle).environment);
+    options
+}
+
 /// Three nodes whose logs are cut often, so that a node that was away for a while is sent a snapshot. `more`: further settings
 /// of `[raft]`.
 pub fn short_logs(more: &[(&str, &str)]) -> Options {

@@ -187,7 +187,7 @@ fn reads() -> Vec<Row> {
 
 /// A watch for a moment.
 fn watched(_: &World<'_>) -> Ask {
-    Ask::new(json!({}), "").with("mesh-timeout", "2s")
+    Ask::new(json!({}), "").with("mesh-timeout", "5s")
 }
 
 fn watches() -> Vec<Row> {
