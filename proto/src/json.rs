@@ -15,7 +15,7 @@ use prost::Message;
 use prost_reflect::{DynamicMessage, MessageDescriptor};
 
 pub use read::meant;
-pub use scalar::{DurationParser, scalar};
+pub use scalar::{DurationParser, scalar, scalar_with};
 pub use tree::{Object, VALUES_MAX};
 pub use write::Json;
 
@@ -78,7 +78,7 @@ fn shown(text: &str) -> String {
 /// The text is not one JSON object, has two values for a field, a field that the message does not have, or a value that the
 /// field cannot hold. The error names the field.
 pub fn read(descriptor: &MessageDescriptor, text: &[u8]) -> Result<DynamicMessage, Error> {
-    Object::parse(text)?.into_message(descriptor, |_| Err("a duration in seconds such as `1.5s`"))
+    Object::parse(text)?.into_message(descriptor)
 }
 
 /// Writes a message as JSON into `out`.

@@ -6,18 +6,34 @@ use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MapKey, MessageDescri
 
 use super::{
     Error,
-    scalar::{DurationParser, reflected, scalar},
+    scalar::{DurationParser, SECONDS_ONLY, reflected, scalar_with},
     shown,
     tree::{Object, Tree},
 };
 use crate::names;
 
 impl Object {
+    /// Returns true if the object has a member with either name of the field.
+    #[must_use]
+    pub fn has(&self, field: &FieldDescriptor) -> bool {
+        self.0
+            .iter()
+            .any(|(name, _)| name == field.json_name() || name == field.name())
+    }
+
     /// The message that this object is the JSON form of.
     ///
     /// # Errors
     /// As [`super::read`].
-    pub fn into_message(
+    pub fn into_message(self, descriptor: &MessageDescriptor) -> Result<DynamicMessage, Error> {
+        self.into_message_with(descriptor, SECONDS_ONLY)
+    }
+
+    /// Converts the object to a message, with a parser for other forms of durations.
+    ///
+    /// # Errors
+    /// As [`super::read`].
+    pub fn into_message_with(
         self,
         descriptor: &MessageDescriptor,
         durations: DurationParser,
@@ -89,7 +105,7 @@ fn map(kind: &Kind, object: Object, durations: DurationParser) -> Result<HashMap
     let (key_kind, value_kind) = (entry.map_entry_key_field().kind(), entry.map_entry_value_field().kind());
     let mut values = HashMap::with_capacity(object.0.len());
     for (name, tree) in object.0 {
-        let read = scalar(&key_kind, &name, durations)
+        let read = scalar_with(&key_kind, &name, durations)
             .and_then(|key| key.into_map_key().ok_or_else(|| Error::new("cannot be a key")))
             .and_then(|key| Ok((key, value(&value_kind, tree, durations)?)));
         let (key, value) = read.map_err(|error| error.within(&shown(&name)))?;
@@ -104,18 +120,18 @@ fn value(kind: &Kind, tree: Tree, durations: DurationParser) -> Result<Value, Er
         (Kind::Bool, other) => Err(other.expected("true or false")),
         (Kind::Message(descriptor), tree) if descriptor.full_name() == "google.protobuf.Value" => any(descriptor, tree),
         (Kind::Message(descriptor), Tree::Object(object)) if !known(descriptor) => {
-            object.into_message(descriptor, durations).map(Value::Message)
+            object.into_message_with(descriptor, durations).map(Value::Message)
         }
         (Kind::Message(descriptor), other) if !known(descriptor) => Err(other.expected("an object")),
         (Kind::String | Kind::Bytes | Kind::Enum(_) | Kind::Message(_), Tree::Text(text)) => {
-            scalar(kind, &text, durations)
+            scalar_with(kind, &text, durations)
         }
-        // A number is never a time, and a duration only if it is 0. The error of `scalar` shows the right form.
-        (Kind::Enum(_) | Kind::Message(_), Tree::Number(number)) => scalar(kind, &number.to_string(), durations),
+        // A number is never a time, and a duration only if it is 0. The error of `scalar_with` shows the right form.
+        (Kind::Enum(_) | Kind::Message(_), Tree::Number(number)) => scalar_with(kind, &number.to_string(), durations),
         (Kind::String | Kind::Bytes | Kind::Enum(_) | Kind::Message(_), other) => Err(other.expected("a string")),
         // 64-bit integers may also come as strings, as other proto JSON writers send them.
-        (_, Tree::Number(number)) => scalar(kind, &number.to_string(), durations),
-        (_, Tree::Text(text)) => scalar(kind, &text, durations),
+        (_, Tree::Number(number)) => scalar_with(kind, &number.to_string(), durations),
+        (_, Tree::Text(text)) => scalar_with(kind, &text, durations),
         (_, other) => Err(other.expected("a number")),
     }
 }

@@ -16,11 +16,22 @@ const FLOAT_INTEGER_MAX: f64 = 1e15;
 /// Parser for durations that are not in proto JSON's form, `1.5s`. Its error describes the forms that it accepts.
 pub type DurationParser = fn(&str) -> Result<Duration, &'static str>;
 
+/// Refuses every duration that is not in proto JSON's form.
+pub(super) const SECONDS_ONLY: DurationParser = |_| Err("a duration in seconds such as `1.5s`");
+
 /// Reads one value of a field from text. Surrounding blanks are ignored, unless the field is a string.
 ///
 /// # Errors
 /// The text is not a value of that kind.
-pub fn scalar(kind: &Kind, given: &str, durations: DurationParser) -> Result<Value, Error> {
+pub fn scalar(kind: &Kind, text: &str) -> Result<Value, Error> {
+    scalar_with(kind, text, SECONDS_ONLY)
+}
+
+/// Reads one value of a field from text, with a parser for other forms of durations.
+///
+/// # Errors
+/// The text is not a value of that kind.
+pub fn scalar_with(kind: &Kind, given: &str, durations: DurationParser) -> Result<Value, Error> {
     let text = given.trim_ascii();
     match kind {
         Kind::Bool => parse(&text.to_ascii_lowercase(), "true or false").map(Value::Bool),

@@ -224,3 +224,15 @@ fn a_document_has_so_many_values_and_no_more() {
     let refused = Object::parse(document(most + 1).as_bytes()).unwrap_err();
     assert!(refused.to_string().contains("at most 65536 values"), "{refused}");
 }
+
+#[test]
+fn objects_and_scalars_are_read_without_a_duration_parser() {
+    let descriptor = crate::descriptor::<GetOperationRequest>();
+    let field = |name: &str| descriptor.get_field_by_name(name).unwrap();
+    let object = Object::parse(br#"{"waitVersion":3,"timeout":"90s"}"#).unwrap();
+    assert!(object.has(&field("wait_version")) && !object.has(&field("id")));
+    let message = object.into_message(&descriptor).unwrap();
+    let timeout = field("timeout");
+    assert_eq!(*message.get_field(&timeout), scalar(&timeout.kind(), "90s").unwrap());
+    scalar(&timeout.kind(), "1m30s").unwrap_err();
+}

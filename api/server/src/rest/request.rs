@@ -136,7 +136,7 @@ fn read_body(method: &Method, body: &[u8]) -> Result<DynamicMessage, Error> {
         ));
     }
     Object::parse(text.as_bytes())
-        .and_then(|object| object.into_message(&method.input, parse_duration))
+        .and_then(|object| object.into_message_with(&method.input, parse_duration))
         .map_err(invalid)
 }
 
@@ -151,14 +151,13 @@ fn parse_duration(text: &str) -> Result<Duration, &'static str> {
 }
 
 fn read_parameter(field: &FieldDescriptor, text: &str) -> Result<Value, Error> {
-    json::scalar(&field.kind(), text, parse_duration).map_err(|error| {
+    json::scalar_with(&field.kind(), text, parse_duration).map_err(|error| {
         let field = field.json_name().to_owned();
         invalid(json::Error { field, ..error })
     })
 }
 
 fn read_query(message: &mut DynamicMessage, descriptor: &MessageDescriptor, query: &str) -> Result<(), Error> {
-    let mut seen = Vec::new();
     for (count, pair) in query.split('&').filter(|pair| !pair.is_empty()).enumerate() {
         if count >= PARAMETERS_MAX {
             return Err(Error::invalid(
@@ -191,8 +190,8 @@ fn read_query(message: &mut DynamicMessage, descriptor: &MessageDescriptor, quer
             if let Value::List(values) = message.get_field_mut(&field) {
                 values.push(value);
             }
-        } else if !seen.contains(&field.number()) {
-            seen.push(field.number());
+        } else if !message.has_field(&field) {
+            // A later value replaces a default one. Clients of release 0.1.0 may send `?token=&token=X`.
             message.set_field(&field, value);
         } else if *message.get_field(&field) != value {
             let detail = format!(
@@ -355,6 +354,17 @@ mod tests {
         assert_eq!(wait.wait_version, Some(3));
         let member: v1::RemoveMemberRequest = read("members.remove", &[("id", "3")], "", "").unwrap();
         assert_eq!(member.id, 3);
+    }
+
+    #[test]
+    fn later_parameter_replaces_a_default_value() {
+        let query = "limit=0&limit=5&cluster=&cluster=eu";
+        let list: v1::ListPeersRequest = read("peers.list", &[], query, "").unwrap();
+        assert_eq!((list.limit, list.cluster.as_str()), (5, "eu"));
+        let deregister =
+            |query: &str| read::<v1::DeregisterPeerRequest>("peers.deregister", &[("id", "p1")], query, "");
+        assert!(deregister("dryRun=false&dryRun=true").unwrap().dry_run);
+        deregister("dryRun=true&dryRun=false").unwrap_err();
     }
 
     #[test]

@@ -136,7 +136,7 @@ async fn ambiguous_or_unreadable_requests_name_the_cause() {
     let latin = post(&world, "peers", "application/json; charset=latin1", b"{}").await;
     assert_explains(&latin.refused(415, "unsupported_media_type"), "must be UTF-8");
     for (path, cause) in [
-        ("peers?limit=0&limit=5", "`limit` is there twice"),
+        ("peers?limit=5&limit=0", "`limit` is there twice"),
         ("peers?status=99", "none of ACTIVE"),
         ("peers/EDGE-1", "a-z"),
         ("peers?selector=owner%3DZo%EB", "UTF-8"),
