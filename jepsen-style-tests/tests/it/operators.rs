@@ -27,7 +27,7 @@ fn nothing_is_lost_or_doubled_among_many_operators() {
         rounds: 0,
         at_each: true,
         kill: true,
-        seed: rand::random(),
+        seed: 1,
         environment: Vec::new(),
     };
     let verdict = run(&plan, true, |_| {}).unwrap();

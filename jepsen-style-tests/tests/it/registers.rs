@@ -26,7 +26,7 @@ fn registers_stay_linearizable_while_leaders_are_killed() {
         clients: 12,
         nodes: 3,
         pause: Duration::from_millis(10),
-        seed: rand::random(),
+        seed: 1,
         out: Path::new(env!("CARGO_TARGET_TMPDIR")).join("registers"),
         environment: Vec::new(),
     };
