@@ -207,7 +207,7 @@ async fn a_backup_that_is_cut_short_is_not_taken_for_whole() {
 
 #[tokio::test]
 async fn without_a_quorum_a_node_gives_what_it_has_to_who_asks_for_that() {
-    let world = World::three().await;
+    let world = World::with_elections().await;
     world.register("p1").await;
     let alone = world.follower_number();
     for node in (1..=3).filter(|node| *node != alone) {

@@ -253,7 +253,7 @@ async fn a_certificate_is_a_credential() {
 
 #[tokio::test]
 async fn deadlines_are_kept() {
-    let world = World::three().await;
+    let world = World::with_elections().await;
     let leader = world.leader_number();
     let mut peers = PeerServiceClient::new(world.channel(leader, None).await);
     // The others are gone: nothing can be committed.

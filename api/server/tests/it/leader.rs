@@ -115,7 +115,7 @@ async fn a_follower_carries_a_request_when_asked() {
 
 #[tokio::test]
 async fn forwarding_ends_with_the_leader() {
-    let mut world = World::three().await;
+    let mut world = World::with_elections().await;
     let (leader, follower) = (world.leader_number(), world.follower_number());
     let serving = world.nodes[usize::try_from(leader).unwrap() - 1]
         .serving
@@ -176,7 +176,7 @@ async fn every_node_reads_what_was_written() {
 
 #[tokio::test]
 async fn status_and_leadership() {
-    let world = World::three().await;
+    let world = World::with_elections().await;
     let (leader, follower) = (world.leader_number(), world.follower_number());
     // A follower asks the leader, who alone knows the others' lag.
     let status = world

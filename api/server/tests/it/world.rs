@@ -138,6 +138,15 @@ impl Presence for Listening {
     }
 }
 
+/// Returns Raft settings under which a stalled test process causes no election.
+fn stable_leader(node_count: u64) -> raft::Config {
+    let mut config = testing::config();
+    if node_count > 1 {
+        config.election_timeout_max = Duration::from_secs(5);
+    }
+    config
+}
+
 /// A cluster.
 pub struct World {
     pub network: Network,
@@ -154,6 +163,11 @@ impl World {
         Self::new(1, Config::default()).await
     }
 
+    /// Starts three nodes with short election timeouts, for tests that stop nodes or move leadership.
+    pub async fn with_elections() -> Self {
+        Self::start(3, Config::default(), statemachine::FEATURE_LEVEL, testing::config()).await
+    }
+
     /// Three nodes.
     pub async fn three() -> Self {
         Self::new(3, Config::default()).await
@@ -165,8 +179,12 @@ impl World {
 
     /// Starts a cluster whose mesh is at a feature level.
     pub async fn at_level(count: u64, config: Config, feature_level: u32) -> Self {
+        Self::start(count, config, feature_level, stable_leader(count)).await
+    }
+
+    async fn start(count: u64, config: Config, feature_level: u32, consensus: raft::Config) -> Self {
         let key = Arc::new(Ed25519KeyPair::generate().unwrap());
-        let world = Self::empty("c1", count, config, Network::default(), key).await;
+        let world = Self::empty("c1", count, config, consensus, Network::default(), key).await;
         let deadline = Instant::now() + Duration::from_secs(20);
         let init = InitMesh {
             mesh: testing::identity(1).mesh,
@@ -192,10 +210,18 @@ impl World {
 
     /// Starts the empty cluster `c2`, which accepts the same tokens.
     pub async fn second_region(&self, count: u64) -> Self {
-        Self::empty("c2", count, Config::default(), self.wan.clone(), Arc::clone(&self.key)).await
+        let (wan, key) = (self.wan.clone(), Arc::clone(&self.key));
+        Self::empty("c2", count, Config::default(), stable_leader(count), wan, key).await
     }
 
-    async fn empty(cluster: &str, count: u64, config: Config, wan: Network, key: Arc<Ed25519KeyPair>) -> Self {
+    async fn empty(
+        cluster: &str,
+        count: u64,
+        config: Config,
+        consensus: raft::Config,
+        wan: Network,
+        key: Arc<Ed25519KeyPair>,
+    ) -> Self {
         let mut world = Self {
             network: Network::default(),
             nodes: Vec::new(),
@@ -205,7 +231,7 @@ impl World {
         };
         for node in 1..=count {
             let (disks, clock) = (Disks::default().open(), Arc::new(SystemClock::default()));
-            let handle = testing::start_node_of(&world.network, world.identity(node), disks, testing::config(), clock);
+            let handle = testing::start_node_of(&world.network, world.identity(node), disks, consensus.clone(), clock);
             let handle = handle.await.unwrap();
             let node = world.serve(node, handle, config.clone());
             world.nodes.push(node);
