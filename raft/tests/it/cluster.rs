@@ -268,23 +268,26 @@ async fn a_node_is_added_promoted_and_removed_for_good() {
 async fn status_tells_roles_lag_and_quorum() {
     let world = World::start(3, config()).await;
     world.propose(register(1)).await;
-    let leader = world.leader().await;
-    tokio::time::sleep(Duration::from_millis(700)).await;
-    let status = leader.status();
+    let deadline = soon();
+    let (leader, status, follower) = loop {
+        let leader = world.leader().await;
+        let (status, follower) = (leader.status(), world.followers(&leader)[0].status());
+        let is_current = status.members.iter().all(|member| {
+            member.lag_entries == Some(0) && member.last_contact.is_some_and(|ago| ago < Duration::from_secs(1))
+        });
+        if is_current && status.quorum.reachable == 3 && follower.quorum.ok && follower.leader.is_some() {
+            break (leader, status, follower);
+        }
+        assert!(Instant::now() < deadline, "{status:?}\n{follower:?}");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    };
     assert_eq!(
         (status.role, status.quorum.voters, status.quorum.needed),
         (Role::Leader, 3, 2)
     );
-    assert_eq!(status.quorum.reachable, 3);
-    for member in &status.members {
-        assert!(member.voter);
-        assert_eq!(member.lag_entries, Some(0), "{member:?}");
-        assert!(member.last_contact.unwrap() < Duration::from_secs(1), "{member:?}");
-    }
-    let follower = world.followers(&leader)[0].status();
+    assert!(status.members.iter().all(|member| member.voter));
     assert_eq!(follower.role, Role::Follower);
     assert_eq!(follower.leader.unwrap().node, leader.node());
-    assert!(follower.quorum.ok);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

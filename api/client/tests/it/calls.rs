@@ -232,9 +232,11 @@ async fn a_final_refusal_is_not_retried_and_keeps_its_members() {
 /// The first answer is lost; the second is `second`.
 async fn after_a_lost_answer(second: Reply) -> api_client::Error {
     let node = Fake::default();
+    // Only a retryable refusal makes the call last until its deadline.
+    let is_retryable = matches!(&second, Reply::Problem(_, problem) if problem.retryable);
     node.says("CordonPeer", [Reply::Silence, second]);
     let client = builder(&[node.serve().await])
-        .timeout(Duration::from_millis(900))
+        .timeout(Duration::from_millis(if is_retryable { 900 } else { 5_000 }))
         .attempt_timeout(Duration::from_millis(150))
         .build()
         .expect("a client");
@@ -581,7 +583,8 @@ async fn a_node_that_dies_between_calls_is_replaced_by_the_next() {
     let client = client(&[address, second.serve().await]);
     assert_eq!(client.get_peer(get("x")).await.expect("the first").message.id, "one");
     // All its sockets close, as if it had been killed.
-    runtime.shutdown_background();
+    let stopped = tokio::task::spawn_blocking(move || drop(runtime));
+    stopped.await.expect("the node stops");
     assert_eq!(client.get_peer(get("x")).await.expect("the second").message.id, "two");
 }
 

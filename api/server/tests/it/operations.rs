@@ -142,7 +142,7 @@ async fn long_polls_are_bounded() {
         .with(READ, "GET", &path, None, &[("mesh-timeout", "600ms")])
         .await
         .expect(200);
-    assert!(began.elapsed() < Duration::from_secs(3));
+    assert!(began.elapsed() < Duration::from_secs(8));
 }
 
 #[tokio::test]

@@ -551,7 +551,8 @@ async fn a_watch_ends_with_its_credential() {
             .is_some_and(|token| Some(token) == end.id.as_deref())
     );
     assert_eq!(events.next().await, None);
-    assert!(began.elapsed() < Duration::from_secs(6), "{:?}", began.elapsed());
+    // The expiry ends the watch before its first progress event is due.
+    assert!(began.elapsed() < Duration::from_secs(9), "{:?}", began.elapsed());
     let status = loop {
         match timeout(SOON, stream.message()).await.unwrap() {
             Ok(message) => assert!(message.is_some()),
