@@ -20,4 +20,4 @@ if [[ ! -x /usr/bin/chromium ]]; then
 fi
 command -v openssl >/dev/null || die "there is no openssl (Debian: apt-get install openssl)"
 build_workspace
-cargo test --locked --release --workspace --test it -- --exact e2e::browser::an_event_source_finds_its_way_back --nocapture
+cargo test --locked --release --workspace --test it -- e2e::browser:: --nocapture

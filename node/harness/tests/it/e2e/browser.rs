@@ -79,10 +79,17 @@ impl Drop for Page {
     }
 }
 
+fn has_chromium() -> bool {
+    let is_installed = Path::new("/usr/bin/chromium").exists();
+    if !is_installed {
+        eprintln!("left out: Chromium is not installed (scripts/browser.sh does that)");
+    }
+    is_installed
+}
+
 #[test]
 fn an_event_source_finds_its_way_back() {
-    if !Path::new("/usr/bin/chromium").exists() {
-        eprintln!("left out: Chromium is not installed (scripts/browser.sh does that)");
+    if !has_chromium() {
         return;
     }
     let mut mesh = Mesh::start(Options::default()).unwrap();
@@ -143,4 +150,23 @@ fn an_event_source_finds_its_way_back() {
     );
     drop(page);
     mesh.stop().unwrap();
+}
+
+#[test]
+fn an_event_source_retries_while_its_node_has_no_quorum() {
+    if !has_chromium() {
+        return;
+    }
+    let mut mesh = Mesh::start(Options::default()).unwrap();
+    let mut page = Page::open(&mesh, 1, "/meshkit/peers:watch");
+    page.until("start", |event| event["kind"] == "begun");
+    mesh.kill_all().unwrap();
+    page.until("loss", |event| event["kind"] == "broken");
+    mesh.restart(1).unwrap();
+    page.until("refusal", |event| event["kind"] == "error");
+    mesh.restart(2).unwrap();
+    page.until("resumed watch", |event| event["kind"] == "begun");
+    let register = ["peers", "register", "after", "--endpoint", "127.0.0.1:9001"];
+    mesh.mesh(register).ok().unwrap();
+    page.until_registered("after");
 }
