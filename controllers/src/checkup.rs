@@ -5,6 +5,7 @@ mod verdict;
 
 use std::{sync::Arc, time::Duration};
 
+use api_input::duration::spell_ms;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use raft::{Checkup as Asked, Error, unfit_to_lead};
@@ -142,14 +143,15 @@ impl Checkup {
             .has_alarm(clock.node, AlarmKind::Clock);
         if !up && clock.is_over(limit) {
             let detail = format!(
-                "its clock is {} ms {} the others' (± {} ms), over the limit of {limit} ms",
-                clock.offset_ms.unsigned_abs(),
+                "its clock is {} {} the others' (± {} ms), over the limit of {}",
+                spell_ms(clock.offset_ms.unsigned_abs()),
                 if clock.offset_ms < 0 { "behind" } else { "ahead of" },
-                clock.uncertainty_ms
+                clock.uncertainty_ms,
+                spell_ms(limit)
             );
             raise(node, clock.node, AlarmKind::Clock, detail).await?;
         } else if up && clock.is_back(limit) {
-            let reason = format!("its clock is within {limit} ms of the others' again");
+            let reason = format!("its clock is within {} of the others' again", spell_ms(limit));
             clear(node, clock.node, AlarmKind::Clock, reason).await?;
         }
         Ok(())

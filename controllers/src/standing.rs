@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use api_input::duration::spell_ms;
 use raft::Error;
 use statemachine::cluster::AlarmKind;
 
@@ -34,8 +35,8 @@ impl Standing {
         if jumped_away(jump_ms, wall_ms, view.state().mesh.stamp().mesh_time_ms) {
             let way = if jump_ms < 0 { "back" } else { "ahead" };
             let detail = format!(
-                "its clock has jumped {} ms {way}, by its own monotonic clock",
-                jump_ms.unsigned_abs()
+                "its clock has jumped {} {way}, by its own monotonic clock",
+                spell_ms(jump_ms.unsigned_abs())
             );
             // Tried again while the cluster does not take it.
             raise(node, own, AlarmKind::Clock, detail).await?;

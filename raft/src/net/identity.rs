@@ -186,7 +186,10 @@ pub(crate) fn still_good(shown: Option<&PeerIdentity>, now_s: u64) -> Result<(),
     match shown {
         Some(shown) if shown.has_expired(now_s) => Err((
             RefusalCode::Expired,
-            format!("the certificate of {} has expired", shorten(&shown.uri)),
+            format!(
+                "the certificate of {} has expired: renew it with `meshkit-node certs renew`, or check the clocks",
+                shorten(&shown.uri)
+            ),
         )),
         _ => Ok(()),
     }
@@ -240,6 +243,7 @@ mod tests {
         assert!(still_good(Some(&ends(Some(100))), 100).is_ok());
         let refusal = still_good(Some(&ends(Some(100))), 101).unwrap_err();
         assert_eq!(refusal.0, RefusalCode::Expired);
+        assert!(refusal.1.contains("meshkit-node certs renew"), "{}", refusal.1);
         assert!(still_good(Some(&ends(None)), u64::MAX).is_ok());
     }
 

@@ -165,7 +165,7 @@ impl Dialer {
                 () = look => {}
             }
             if identity.has_expired(self.clock.wall_ms() / 1000) {
-                return "the other side's certificate has expired";
+                return "the other side's certificate has expired: renew it with `meshkit-node certs renew`";
             }
             if node.is_some_and(|node| self.lives.judge_key(node, Some(identity)).is_err()) {
                 return "the other side's key was replaced";

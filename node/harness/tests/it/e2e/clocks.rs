@@ -157,14 +157,26 @@ impl World {
         named.unwrap_or_else(|error| panic!("{error}: {last:?}"));
         let detail = &last[0].2;
         let ways = if offset_s < 0 {
-            ["behind the others'", "ms back"]
+            ["behind the others'", " back,"]
         } else {
-            ["ahead of the others'", "ms ahead"]
+            ["ahead of the others'", " ahead,"]
         };
         assert!(ways.iter().any(|way| detail.contains(way)), "{detail}");
-        // "its clock is 3600012 ms ahead of …" or "its clock has jumped 3600012 ms ahead, …"
-        let ms = detail.split(' ').find_map(|word| word.parse::<f64>().ok()).unwrap();
-        let off = ms / 1_000.0 - offset_s.unsigned_abs() as f64;
+        // "its clock is 1 h 0.012 s ahead of …" or "its clock has jumped 1 h 0.012 s ahead, …"
+        let mut words = detail.split(' ').skip_while(|word| word.parse::<f64>().is_err());
+        let mut seconds = 0.0_f64;
+        while let Some(Ok(number)) = words.next().map(str::parse::<f64>) {
+            let unit_s = match words.next() {
+                Some("d") => 86_400.0,
+                Some("h") => 3_600.0,
+                Some("min") => 60.0,
+                Some("s") => 1.0,
+                Some("ms") if number < 1_000.0 => 0.001,
+                _ => panic!("unexpected unit: {detail}"),
+            };
+            seconds += number * unit_s;
+        }
+        let off = seconds - offset_s.unsigned_abs() as f64;
         assert!(off.abs() < MEASURED_WITHIN_S, "{detail}");
     }
 

@@ -12,7 +12,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("raft/rocksdb", &["raft"]),
     // Only openraft depends on it, by the name of what it stands in for.
     ("raft/base2histogram", &[]),
-    ("controllers", &["raft"]),
+    ("controllers", &["raft", "api/input"]),
     ("api/input", &[]),
     ("api/records", &["proto", "statemachine", "api/input"]),
     ("api/quic", &[]),
