@@ -218,12 +218,13 @@ impl Verifier {
         }
         let scopes = scopes(&claims.scope);
         let Grant { scope, peer } = Grant::of(&self.mesh, &subject, scopes).map_err(unauthenticated)?;
-        // A time in the future, such as one in milliseconds, would escape every revocation.
+        // A time after the expiry, such as one in milliseconds, would escape every revocation.
+        // The choice must not depend on the clock, or a revoked token could become valid again.
         let issued_s = [Time::deserialize(&claims.iat).ok(), claims.nbf]
             .into_iter()
             .flatten()
             .map(Time::seconds)
-            .find(|issued_s| *issued_s <= now_s.saturating_add(self.leeway_s));
+            .find(|issued_s| *issued_s <= expires_s);
         Ok(Principal {
             scope,
             peer,

@@ -33,7 +33,7 @@ impl Probation {
     }
 }
 
-/// Per-address budget of signature checks for connections on probation.
+/// Per-address budget of failed signature checks for connections on probation.
 pub(crate) struct AuthThrottle {
     buckets: RateLimiter,
     per_second: u32,
@@ -63,6 +63,11 @@ impl AuthThrottle {
                 })
                 .hint("send a valid token after `retryAfterMs`, or on a new connection")
         })
+    }
+
+    /// Returns a check that did not fail to the address's budget.
+    pub(crate) fn refund(&self, address: SocketAddr) {
+        self.buckets.refund(&client_network(address).to_string());
     }
 }
 

@@ -9,9 +9,9 @@ use tokio::time::Instant;
 use super::{
     activity::{Activity, ActivityGuard},
     auth_throttle::Probation,
-    permits::QuotaPermit,
+    permits::{Quota, QuotaPermit, client_network},
 };
-use crate::config::Deadlines;
+use crate::{Limits, config::Deadlines};
 
 /// A connection and what is under way on it.
 pub(crate) struct Connection {
@@ -19,7 +19,42 @@ pub(crate) struct Connection {
     pub(crate) activity: Arc<Activity>,
     pub(crate) probation: Probation,
     /// Its part of its address's share, until it has carried an authenticated request.
-    anonymous: Mutex<Option<QuotaPermit<IpAddr>>>,
+    anonymous: Mutex<Option<AnonymousPermits>>,
+}
+
+/// The permits that a connection holds until it authenticates or closes.
+struct AnonymousPermits {
+    _address: QuotaPermit<IpAddr>,
+    /// Taken from [`AnonymousWatchers`] by the first health watch.
+    watcher: Option<(QuotaPermit<IpAddr>, QuotaPermit<()>)>,
+}
+
+/// Limits unauthenticated connections with health watches. They never become idle, so they could lock out other clients.
+pub(crate) struct AnonymousWatchers {
+    by_address: Arc<Quota<IpAddr>>,
+    total: Arc<Quota<()>>,
+}
+
+impl AnonymousWatchers {
+    pub(crate) fn new(limits: &Limits) -> Self {
+        Self {
+            by_address: Quota::new(limits.connections_per_address_anonymous_max / 2),
+            total: Quota::new(limits.connections_max / 4),
+        }
+    }
+
+    /// Returns true if the connection may open a health watch. An authenticated connection always may.
+    pub(crate) fn admit(&self, connection: &Connection) -> bool {
+        let mut anonymous = connection.anonymous.lock();
+        let Some(permits) = anonymous.as_mut() else {
+            return true;
+        };
+        if permits.watcher.is_none() {
+            let address = self.by_address.take(client_network(connection.info.peer));
+            permits.watcher = address.and_then(|address| Some((address, self.total.take(())?)));
+        }
+        permits.watcher.is_some()
+    }
 }
 
 /// Result of checking a connection against its idle and write deadlines.
@@ -38,7 +73,10 @@ impl Connection {
             info,
             activity: Activity::new(),
             probation: Probation::default(),
-            anonymous: Mutex::new(anonymous),
+            anonymous: Mutex::new(anonymous.map(|address| AnonymousPermits {
+                _address: address,
+                watcher: None,
+            })),
         }
     }
 

@@ -76,6 +76,13 @@ impl RateLimiter {
         Ok(())
     }
 
+    /// Returns a token that [`Self::try_take`] took.
+    pub(super) fn refund(&self, key: &str) {
+        if let Some(full_at) = self.full_at.lock().get_mut(key) {
+            *full_at = full_at.checked_sub(self.each).unwrap_or(*full_at);
+        }
+    }
+
     fn refusal(&self, principal: &str, over: Duration) -> Error {
         let (per_second, burst) = (self.per_second, self.burst);
         let wait_ms = u32::try_from(over.as_micros().div_ceil(1000)).unwrap_or(u32::MAX);

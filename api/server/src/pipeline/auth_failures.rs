@@ -21,11 +21,10 @@ impl Pipeline {
         connection: &Connection,
         head: &mut Head,
     ) -> Result<Caller, Error> {
-        if let Err(error) = self.throttle_signature_check(connection, head) {
+        let is_charged = self.throttle_signature_check(connection, head).inspect_err(|error| {
             self.core.metrics.auth_throttled.inc();
-            self.audit_auth_failure(exchange, &error);
-            return Err(error);
-        }
+            self.audit_auth_failure(exchange, error);
+        })?;
         let result = self.authenticate(exchange, &connection.info, head).await;
         // A retryable error, such as a session lookup without a quorum, is no verdict on the credential.
         if let Err(error) = &result
@@ -37,11 +36,14 @@ impl Pipeline {
             if !exchange.forwarded && head.headers.contains_key(header::AUTHORIZATION) {
                 connection.probation.start(Instant::now());
             }
+        } else if is_charged {
+            self.auth_throttle.refund(connection.info.peer);
         }
         result
     }
 
-    fn throttle_signature_check(&self, connection: &Connection, head: &Head) -> Result<(), Error> {
+    /// Returns true if it took a check from the address's budget. Taking it in advance bounds concurrent checks too.
+    fn throttle_signature_check(&self, connection: &Connection, head: &Head) -> Result<bool, Error> {
         let (core, now) = (&self.core, Instant::now());
         if connection.probation.is_running(now)
             && core
@@ -49,8 +51,9 @@ impl Pipeline {
                 .needs_signature_check(&head.headers, core.clock.wall_ms() / 1000)
         {
             self.auth_throttle.take(connection.info.peer, now)?;
+            return Ok(true);
         }
-        Ok(())
+        Ok(false)
     }
 
     fn audit_auth_failure(&self, exchange: &Exchange, error: &Error) {

@@ -33,7 +33,7 @@ pub(super) enum Builtin {
 }
 
 impl Builtin {
-    /// Returns true if the request needs no credential. A health watch needs one if it is over its connection's quota.
+    /// Returns true if the request needs no credential. A health watch needs one if it is over a quota.
     pub(super) fn allows_anonymous(self, head: &Head) -> bool {
         match self {
             Self::Page(page) => matches!(page, SystemPage::Live | SystemPage::Ready | SystemPage::OpenApi),

@@ -52,7 +52,7 @@ use crate::{
     core::Core,
     limits::{
         auth_throttle::AuthThrottle,
-        connection::Connection,
+        connection::{AnonymousWatchers, Connection},
         permits::{Permit, Quota},
         rate::RateLimiter,
     },
@@ -82,8 +82,9 @@ pub(crate) struct Pipeline {
     clusters: ClusterForwarder,
     /// Calls in flight on the link, by sending cluster.
     link_calls: Arc<Quota<ClusterId>>,
-    /// Anonymous health watches, by the client's end of the connection.
+    /// Long-lived health watches, by the client's end of the connection.
     health_watches: Arc<Quota<SocketAddr>>,
+    anonymous_watchers: AnonymousWatchers,
     services: Services,
     watches: Arc<watch::Hub>,
     openapi: Bytes,
@@ -130,6 +131,7 @@ impl Pipeline {
             clusters: ClusterForwarder::new(forwarder(connect_within.min(regions::CONNECT_WITHIN))),
             link_calls: Quota::new(link::CALLS_PER_CLUSTER_MAX),
             health_watches: Quota::new(health_watch::PER_CONNECTION_MAX),
+            anonymous_watchers: AnonymousWatchers::new(&core.config.limits),
             services: Services::new(Arc::clone(&core))?,
             watches,
             openapi: Bytes::from(openapi::document().to_string()),
@@ -236,6 +238,7 @@ impl Pipeline {
         self.check_content_length(&head)?;
         if head.uri.path() == health_watch::PATH
             && let Some(permit) = self.health_watches.take(connection.info.peer)
+            && self.admit_health_watch(exchange, connection, &mut head).await?
         {
             return self.open_health_watch(permit, head, resources).await;
         }

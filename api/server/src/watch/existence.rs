@@ -1,4 +1,4 @@
-//! Refuses a new watch of shards if its namespace, shard or owner does not exist.
+//! Refuses a new watch of shards if a record that it requires does not exist.
 
 use std::time::Duration;
 
@@ -32,10 +32,18 @@ impl RequiredRecords {
         if request.allow_missing.unwrap_or(wire == Wire::Grpc) {
             return Ok(Self::default());
         }
+        let namespace = request.namespace.trim().to_ascii_lowercase();
+        if request.allow_missing.is_none() {
+            // A peer may open its watch before it registers.
+            return Ok(Self {
+                namespace,
+                ..Self::default()
+            });
+        }
         Ok(Self {
-            namespace: request.namespace,
+            namespace,
             shard: request.shard,
-            owner: request.owner,
+            owner: request.owner.trim().to_ascii_lowercase(),
         })
     }
 

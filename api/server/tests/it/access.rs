@@ -180,6 +180,19 @@ async fn bad_tokens_are_throttled_without_locking_out_their_address() {
     assert_eq!((noted.0.lock().len(), noted.1.lock().len()), (0, sent));
 }
 
+#[tokio::test]
+async fn valid_tokens_on_probation_do_not_use_up_the_budget() {
+    let mut config = Config::default();
+    config.limits.auth_retries_per_second_max = 1;
+    let world = World::new(1, config).await;
+    let mut proxy = Connection::open(&world).await;
+    proxy.list_peers(&world.token(READ)).await.expect(200);
+    proxy.list_peers("malformed").await.refused(401, "unauthenticated");
+    for subject in ["bob", "carol", "dave"] {
+        proxy.list_peers(&world.token_of(subject, READ)).await.expect(200);
+    }
+}
+
 /// A proxy sends the requests of a misconfigured client and of a valid one over the same connection.
 #[tokio::test]
 async fn repeating_one_bad_token_does_not_use_up_the_budget() {

@@ -61,3 +61,31 @@ async fn anonymous_watches_are_limited_per_connection_and_leave_room_for_checks(
     };
     timeout(SOON, reopen).await.expect("a closed watch frees its permit");
 }
+
+#[tokio::test]
+async fn anonymous_watchers_get_a_part_of_the_connections_until_they_authenticate() {
+    // Each pair of limits leaves room for two anonymous watchers.
+    for (per_address, total) in [(4, 4096), (256, 11)] {
+        let mut config = Config::default();
+        config.limits.connections_per_address_anonymous_max = per_address;
+        config.limits.connections_max = total;
+        let world = World::new(1, config).await;
+        let request = HealthCheckRequest::default;
+        let (mut clients, mut open) = (Vec::new(), Vec::new());
+        for index in 0..6 {
+            let mut client = HealthClient::new(world.channel(1, None).await);
+            let anonymous = client.watch(request()).await;
+            if index < 2 {
+                open.push(anonymous.unwrap());
+            } else {
+                assert_eq!(anonymous.unwrap_err().code(), Code::Unauthenticated);
+                open.push(client.watch(world.grpc(READ, request())).await.unwrap());
+            }
+            clients.push(client);
+        }
+        clients[0].watch(world.grpc(READ, request())).await.unwrap();
+        let mut late = HealthClient::new(world.channel(1, None).await);
+        late.watch(request()).await.unwrap();
+        drop(open);
+    }
+}

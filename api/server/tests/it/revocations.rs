@@ -50,6 +50,7 @@ pub async fn revoke_alice(world: &World) {
 async fn tokens_are_judged_by_iat_then_nbf_even_if_their_signature_is_cached() {
     let world = World::one().await;
     let (old, new) = (999_999_999_u64, 1_000_000_000_u64);
+    let future = SystemClock::default().wall_ms() / 1000 + 1800;
     let cases = [
         (json!({ "iat": new, "nbf": old }), 200),
         (json!({ "nbf": new }), 200),
@@ -58,6 +59,8 @@ async fn tokens_are_judged_by_iat_then_nbf_even_if_their_signature_is_cached() {
         (json!({ "iat": old * 1000 }), 401),
         (json!({ "iat": "now" }), 401),
         (json!({}), 401),
+        // The verdict must not change when the clock reaches `iat`.
+        (json!({ "iat": future, "nbf": old }), 200),
     ];
     let cases = cases.map(|(claims, status)| (token(&world, "alice", &claims), claims, status));
     let check = async |is_revoked| {

@@ -57,7 +57,7 @@ async fn unknown_session_is_told_to_retry_only_while_the_node_cannot_verify_it()
 }
 
 #[tokio::test]
-async fn rest_watch_of_a_missing_record_is_not_found_unless_allowed() {
+async fn rest_watch_requires_only_its_namespace_by_default() {
     let world = populated().await;
     for (filter, name) in [
         ("namespace=ordres", "ordres"),
@@ -65,14 +65,25 @@ async fn rest_watch_of_a_missing_record_is_not_found_unless_allowed() {
         ("owner=p9", "p9"),
     ] {
         let path = format!("{SHARDS}&{filter}");
+        let refused = if name == "ordres" {
+            path.clone()
+        } else {
+            Events::of(&world, 1, &path).await;
+            format!("{path}&allowMissing=false")
+        };
         for consistency in ["linearizable", "local"] {
             let headers = [("mesh-consistency", consistency), ("mesh-timeout", "30s")];
-            let answer = world.with(OBSERVE, "GET", &path, None, &headers).await;
+            let answer = world.with(OBSERVE, "GET", &refused, None, &headers).await;
             assert!(answer.refused(404, "not_found")["detail"].to_string().contains(name));
         }
         Events::of(&world, 1, &format!("{path}&allowMissing=true")).await;
     }
-    Events::of(&world, 1, &format!("{SHARDS}&namespace=orders&shard=11&owner=p4")).await;
+    Events::of(
+        &world,
+        1,
+        &format!("{SHARDS}&namespace=Orders+&shard=11&owner=P4&allowMissing=false"),
+    )
+    .await;
     Events::of(&world, 1, &format!("{SHARDS}&peer=not-yet-registered")).await;
 }
 
