@@ -51,10 +51,7 @@ pub async fn note_cluster(app: &mut App<'_>, cluster: &str) -> Result<(), Failur
 /// Notes upper case in the value of a case-sensitive flag.
 pub fn note_case(app: &mut App<'_>, flag: &str, value: &str) -> Result<(), Failure> {
     if value.chars().any(char::is_uppercase) {
-        app.note(&format!(
-            "{flag} is case-sensitive: `{value}` does not match `{}`",
-            value.to_lowercase()
-        ))?;
+        app.note(&format!("{flag} is case-sensitive: check the spelling of `{value}`"))?;
     }
     Ok(())
 }

@@ -143,7 +143,9 @@ async fn answer(cli: Cli, environment: Environment, streams: &mut Streams, trace
     };
     let (note, staleness, warnings) = (app.downgrades(), app.staleness(), app.warnings());
     let result = result.and_then(|()| Ok(streams.flush()?));
-    for warning in warnings.iter().filter(|_| !json) {
+    // With JSON output, a program may parse standard error.
+    let shows_warnings = !json || streams.err_is_terminal;
+    for warning in warnings.iter().filter(|_| shows_warnings) {
         streams.note(&format!("warning: {}", output::clean(warning)));
     }
     if let Some(staleness) = staleness.filter(|_| !json) {

@@ -262,7 +262,14 @@ impl From<Rejection> for Error {
         problem.retryable = rejection.is_retryable();
         (problem.measured, problem.limit) = rejection.measure();
         match rejection {
-            Rejection::InvalidArgument { field, .. } => problem.field = field,
+            Rejection::InvalidArgument { field, why } => {
+                // `why` is stored by apply, so released feature levels cannot reword it.
+                if why.contains("has no valid host") {
+                    "write an IPv6 address in brackets, such as [fd00::1]:7000, and leave out a scheme"
+                        .clone_into(&mut problem.hint);
+                }
+                problem.field = field;
+            }
             Rejection::AlreadyExists { current, .. } => problem.current_etag = current.to_string(),
             Rejection::EtagMismatch { current, .. } => {
                 problem.current_etag = current.map(|etag| etag.to_string()).unwrap_or_default();

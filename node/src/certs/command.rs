@@ -15,6 +15,7 @@ use super::statement;
 use super::token::{self, Claims};
 use crate::args::{input_file, output_path, secret_file};
 use crate::config::check::is_id;
+use crate::printing::eprintln;
 
 /// Certificates, signing keys and tokens.
 #[derive(Debug, Subcommand)]
@@ -308,6 +309,11 @@ pub fn run(command: &Command) -> Result<Vec<PathBuf>, Error> {
         }
         Command::Token(args) => {
             let signed = token::sign(&args.key, &args.claims()?)?;
+            if args.peer.is_some() && !args.own_shards_only {
+                eprintln!(
+                    "note: this token can read all records and the audit trail; --own-shards-only issues one that cannot"
+                );
+            }
             files::write(&args.out, signed.as_bytes(), Secrecy::Secret, args.force)
         }
     }

@@ -12,6 +12,15 @@ fn messages() -> Vec<MessageDescriptor> {
 }
 
 #[test]
+fn every_file_has_a_go_package() {
+    for message in messages() {
+        let file = message.parent_file();
+        let options = file.file_descriptor_proto().options.clone().unwrap_or_default();
+        assert_eq!(options.go_package(), "meshkit/v1;meshkitv1", "{}", file.name());
+    }
+}
+
+#[test]
 fn every_method_is_annotated() {
     // Building the table refuses a method without a scope, an action or a usable HTTP rule.
     assert!(methods::all().len() >= 19);

@@ -26,7 +26,7 @@ use crate::{
 impl AuthService for Api {
     async fn can_i(&self, request: Request<v1::CanIRequest>) -> Result<Response<v1::CanIResponse>, Status> {
         self.answer(request, async |received: ServiceRequest<v1::CanIRequest>| {
-            let what = received.message.what.as_str();
+            let what = &received.message.what.trim().to_ascii_lowercase();
             let needed = Scope::parse(what).or_else(|| methods::by_action(what).map(|method| method.scope));
             let needed = needed.ok_or_else(|| {
                 let detail = "neither a scope such as `mesh.operate` nor an action such as `peers.drain`";

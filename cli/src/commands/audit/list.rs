@@ -66,6 +66,11 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     .await?;
     if coverage == Coverage::Empty {
         which.explain(app)?;
+        if let (Some(from), Some(to)) = (args.from, args.to)
+            && (from.seconds, from.nanos) >= (to.seconds, to.nanos)
+        {
+            app.note("--from is not earlier than --to, so no record can match")?;
+        }
     }
     // The server refuses a lower bound that is older than history.
     let is_unbounded = args.from.is_none() && args.after_revision == 0;

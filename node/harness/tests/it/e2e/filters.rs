@@ -17,6 +17,7 @@ on_one_mesh! {
     saved_yaml_is_applied_again_with_its_accents,
     audit_export_verifies_after_an_editor_saved_it,
     durations_in_refusals_are_readable,
+    bare_ipv6_endpoint_gets_a_hint_over_rest,
 }
 
 fn run(mesh: &Mesh, line: &str) -> String {
@@ -49,6 +50,15 @@ fn filters_match_bare_ids_and_any_case(mesh: &Mesh) {
     }
     let empty = mesh.mesh(["peers", "list", "--cluster", "dev1"]).ok().unwrap();
     assert!(empty.stderr.contains("there is no cluster `dev1`"), "{empty:?}");
+    let reversed = mesh.mesh("audit list --from 1h --to 2h".split(' ')).ok().unwrap();
+    assert!(reversed.stderr.contains("--from is not earlier"), "{reversed:?}");
+    run(mesh, "auth can-i PEERS.LIST");
+}
+
+fn bare_ipv6_endpoint_gets_a_hint_over_rest(mesh: &Mesh) {
+    let peer = json!({ "id": "six", "endpoints": ["::1:9001"] });
+    let reply = caller(mesh, 1, Wire::H2, "admin").send("POST", "/meshkit/peers", &peer);
+    assert!(reply.refused("invalid_argument").str("hint").contains("brackets"));
 }
 
 fn saved_yaml_is_applied_again_with_its_accents(mesh: &Mesh) {

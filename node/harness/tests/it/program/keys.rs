@@ -141,3 +141,9 @@ fn certificate_outside_its_validity_is_refused_with_date_and_cure() {
         &["the CA expired on 2020-06-01", "certs ca"],
     );
 }
+
+#[test]
+fn wide_peer_token_comes_with_a_note() {
+    let issued = Lone::new().run_line("certs token --key ca.key --mesh m --peer a --out -", 0);
+    assert_mentions(&issued.stderr, &["audit trail", "--own-shards-only"]);
+}

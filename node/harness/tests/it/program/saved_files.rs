@@ -118,7 +118,10 @@ fn world_readable_keys_are_used_with_a_warning() {
             "ca.key",
             "certs client --ca ca.crt --ca-key ca.key --mesh m --name a --out -",
         ),
-        ("jwt.key", "certs token --key jwt.key --mesh m --peer a --out -"),
+        (
+            "jwt.key",
+            "certs token --key jwt.key --mesh m --peer a --own-shards-only --out -",
+        ),
     ] {
         assert_eq!(lone.run_line(line, 0).stderr, "");
         fs::set_permissions(lone.path(key), fs::Permissions::from_mode(0o644)).unwrap();
