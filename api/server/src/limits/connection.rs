@@ -13,11 +13,15 @@ use super::{
 };
 use crate::{Limits, config::Deadlines};
 
+/// Maximum number of anonymous health watches per connection. Further ones need a credential.
+const HEALTH_WATCHES_MAX: usize = 4;
+
 /// A connection and what is under way on it.
 pub(crate) struct Connection {
     pub(crate) info: ConnInfo,
     pub(crate) activity: Arc<Activity>,
     pub(crate) probation: Probation,
+    pub(crate) health_watches: Arc<Quota<()>>,
     /// Its part of its address's share, until it has carried an authenticated request.
     anonymous: Mutex<Option<AnonymousPermits>>,
 }
@@ -73,6 +77,7 @@ impl Connection {
             info,
             activity: Activity::new(),
             probation: Probation::default(),
+            health_watches: Quota::new(HEALTH_WATCHES_MAX),
             anonymous: Mutex::new(anonymous.map(|address| AnonymousPermits {
                 _address: address,
                 watcher: None,

@@ -1,6 +1,6 @@
 //! `grpc.health.v1.Health/Watch` without a credential. A gRPC client with health checks keeps one open per connection.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::sync::Arc;
 
 use http::{Request, Response, header, request::Parts as Head};
 use http_body_util::BodyExt as _;
@@ -21,9 +21,6 @@ use crate::{
 };
 
 pub(super) const PATH: &str = "/grpc.health.v1.Health/Watch";
-
-/// Maximum number of anonymous health watches per connection. Further ones need a credential.
-pub(super) const PER_CONNECTION_MAX: usize = 4;
 
 impl Pipeline {
     /// Returns true if the connection may hold a health watch. A valid credential releases it from the anonymous quotas.
@@ -56,7 +53,7 @@ impl Pipeline {
     /// Opens a health watch, which holds `permit` until it ends.
     pub(super) async fn open_health_watch(
         &self,
-        permit: QuotaPermit<SocketAddr>,
+        permit: QuotaPermit<()>,
         head: Head,
         resources: &mut RequestResources,
     ) -> Result<Response<Body>, Error> {

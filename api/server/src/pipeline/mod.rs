@@ -17,7 +17,6 @@ mod route;
 mod target;
 
 use std::{
-    net::SocketAddr,
     panic::AssertUnwindSafe,
     sync::{
         Arc,
@@ -82,8 +81,6 @@ pub(crate) struct Pipeline {
     clusters: ClusterForwarder,
     /// Calls in flight on the link, by sending cluster.
     link_calls: Arc<Quota<ClusterId>>,
-    /// Long-lived health watches, by the client's end of the connection.
-    health_watches: Arc<Quota<SocketAddr>>,
     anonymous_watchers: AnonymousWatchers,
     services: Services,
     watches: Arc<watch::Hub>,
@@ -130,7 +127,6 @@ impl Pipeline {
             forwarder: forwarder(connect_within),
             clusters: ClusterForwarder::new(forwarder(connect_within.min(regions::CONNECT_WITHIN))),
             link_calls: Quota::new(link::CALLS_PER_CLUSTER_MAX),
-            health_watches: Quota::new(health_watch::PER_CONNECTION_MAX),
             anonymous_watchers: AnonymousWatchers::new(&core.config.limits),
             services: Services::new(Arc::clone(&core))?,
             watches,
@@ -237,7 +233,7 @@ impl Pipeline {
         let target = self.resolve(exchange, &head)?;
         self.check_content_length(&head)?;
         if head.uri.path() == health_watch::PATH
-            && let Some(permit) = self.health_watches.take(connection.info.peer)
+            && let Some(permit) = connection.health_watches.take(())
             && self.admit_health_watch(exchange, connection, &mut head).await?
         {
             return self.open_health_watch(permit, head, resources).await;
