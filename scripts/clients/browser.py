@@ -4,7 +4,7 @@
 
     browser.py https://127.0.0.1:7401 .meshkit-dev/tokens/observe.jwt [/meshkit/peers:watch?snapshot=true]
 
-Prints one line of JSON for each event, until its input ends:
+A line of input opens a new watch, as a reload of the page would. Prints one line of JSON for each event, until its input ends:
 
     {"kind": "unit", "id": "<token>", "data": {...}}      an event of the stream, with the id that the browser remembers
     {"kind": "open"} {"kind": "broken", "state": 0}       connected; lost: 0 the browser connects again, 2 it has given up
@@ -32,12 +32,16 @@ PAGE = """(async (token, path) => {
   const told = (event) => window.__told(JSON.stringify(event));
   const begun = await fetch("/meshkit/session", { method: "POST", headers: { Authorization: `Bearer ${token}` } });
   if (!begun.ok) throw new Error(`no session: ${begun.status} ${await begun.text()}`);
-  window.source = new EventSource(path);
-  source.onopen = () => told({ kind: "open" });
-  for (const kind of ["begun", "snapshot", "unit", "progress", "error"])
-    source.addEventListener(kind, (event) => event.data === undefined
-      ? told({ kind: "broken", state: source.readyState })
-      : told({ kind, id: event.lastEventId, data: JSON.parse(event.data) }));
+  window.openWatch = () => {
+    window.source?.close();
+    window.source = new EventSource(path);
+    source.onopen = () => told({ kind: "open" });
+    for (const kind of ["begun", "snapshot", "unit", "progress", "error"])
+      source.addEventListener(kind, (event) => event.data === undefined
+        ? told({ kind: "broken", state: source.readyState })
+        : told({ kind, id: event.lastEventId, data: JSON.parse(event.data) }));
+  };
+  openWatch();
 })"""
 
 
@@ -123,7 +127,8 @@ class Chromium:
         self.profile.cleanup()
 
 
-def open_page(chromium, url, token, path):
+def open_page(chromium: Chromium, url: str, token: str, path: str) -> str:
+    """Opens the page and its watch, and returns the id of the debugging session."""
     target = chromium.call("Target.createTarget", {"url": "about:blank"})["targetId"]
     session = chromium.call("Target.attachToTarget", {"targetId": target, "flatten": True})["sessionId"]
     for domain in ("Page", "Runtime"):
@@ -139,13 +144,14 @@ def open_page(chromium, url, token, path):
     ran = chromium.call("Runtime.evaluate", {"expression": script, "awaitPromise": True}, session)
     if "exceptionDetails" in ran:
         fail(ran["exceptionDetails"].get("exception", {}).get("description", "the page's script failed"))
+    return session
 
 
 def told(message):
     return message["params"]["payload"] if message.get("method") == "Runtime.bindingCalled" else None
 
 
-def follow(chromium):
+def follow(chromium: Chromium, session: str) -> None:
     """Prints what the page tells, until the input ends."""
     while True:
         for payload in filter(None, map(told, chromium.events)):
@@ -153,9 +159,11 @@ def follow(chromium):
         chromium.events.clear()
         wait = 0 if b"\0" in chromium.pending else None
         ready, _, _ = select.select([chromium.read, sys.stdin], [], [], wait)
-        if sys.stdin in ready and not os.read(sys.stdin.fileno(), 1 << 12):
-            return
-        if chromium.read in ready or wait == 0:
+        if sys.stdin in ready:
+            if not os.read(sys.stdin.fileno(), 1 << 12):
+                return
+            chromium.call("Runtime.evaluate", {"expression": "openWatch()"}, session)
+        elif chromium.read in ready or wait == 0:
             chromium.events.append(chromium.message(ANSWER_WITHIN_S) or fail("half a message"))
 
 
@@ -167,8 +175,7 @@ def main():
         token = token.read().strip()
     chromium = Chromium(key_hash(url))
     try:
-        open_page(chromium, url.rstrip("/"), token, path)
-        follow(chromium)
+        follow(chromium, open_page(chromium, url.rstrip("/"), token, path))
     finally:
         chromium.close()
 

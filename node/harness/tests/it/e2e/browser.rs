@@ -4,7 +4,7 @@
 
 use std::{
     collections::BTreeMap,
-    io::{BufRead as _, BufReader},
+    io::{BufRead as _, BufReader, Write as _},
     path::Path,
     process::{Child, ChildStdin, Command, Stdio},
     sync::mpsc::{Receiver, channel},
@@ -64,6 +64,10 @@ impl Page {
                 Err(error) => panic!("no {what}: {error}: {:?}", self.seen),
             }
         }
+    }
+
+    fn open_new_watch(&mut self) {
+        writeln!(self.input.as_mut().unwrap()).unwrap();
     }
 
     fn until_registered(&mut self, id: &str) {
@@ -158,14 +162,15 @@ fn an_event_source_retries_while_its_node_has_no_quorum() {
         return;
     }
     let mut mesh = Mesh::start(Options::default()).unwrap();
-    let mut page = Page::open(&mesh, 1, "/meshkit/peers:watch");
+    let mut page = Page::open(&mesh, 1, "/meshkit/peers:watch?snapshot=true");
     page.until("start", |event| event["kind"] == "begun");
-    mesh.kill_all().unwrap();
-    page.until("loss", |event| event["kind"] == "broken");
-    mesh.restart(1).unwrap();
+    mesh.kill(2).unwrap();
+    mesh.kill(3).unwrap();
+    // A resumed watch needs no quorum, but a new one does.
+    page.open_new_watch();
     page.until("refusal", |event| event["kind"] == "error");
     mesh.restart(2).unwrap();
-    page.until("resumed watch", |event| event["kind"] == "begun");
+    page.until("recovery", |event| event["kind"] == "begun");
     let register = ["peers", "register", "after", "--endpoint", "127.0.0.1:9001"];
     mesh.mesh(register).ok().unwrap();
     page.until_registered("after");
