@@ -14,6 +14,7 @@ const FILES: &[&str] = &[
     "meshkit/v1/namespaces.proto",
     "meshkit/v1/shards.proto",
     "meshkit/v1/presence.proto",
+    "meshkit/v1/join.proto",
     "meshkit/v1/rebalance.proto",
     "meshkit/v1/replication.proto",
     "meshkit/v1/backup.proto",
@@ -49,6 +50,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     let mut config = tonic_prost_build::Config::new();
     config.btree_map(["."]).enable_type_names();
+    // These carry secrets: see src/redacted.rs.
+    config.skip_debug([".meshkit.v1.JoinPeerRequest", ".meshkit.v1.JoinPeerResponse"]);
     tonic_prost_build::configure()
         .out_dir(&out)
         .codec_path("crate::codec::Served")

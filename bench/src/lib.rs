@@ -16,6 +16,8 @@ pub mod plan;
 pub mod rebalance;
 pub mod recover;
 pub mod regions;
+pub mod report;
+pub mod service;
 pub mod shards;
 pub mod table;
 pub mod transports;

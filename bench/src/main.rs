@@ -12,7 +12,9 @@ use meshkit_bench::{
     load::Kind,
     plan, rebalance,
     recover::{self, Part},
-    regions, shards, transports, watchers,
+    regions,
+    report::Report,
+    service, shards, transports, watchers,
 };
 
 /// Measures the mesh beside etcd.
@@ -99,6 +101,8 @@ enum Command {
     Rebalance(rebalance::Options),
     /// Measure planned and emergency failovers, the cost of a passive region, and the accuracy of lag.
     Regions(regions::Options),
+    /// Measure router lookups, a router's start from its file, and many joins at once.
+    Service(service::Options),
     /// Fill a mesh, and measure how its nodes come back and how much memory they take.
     Recover {
         /// Peers.
@@ -226,7 +230,8 @@ fn main() -> ExitCode {
             return printed(plan::run(plan, |line| eprintln!("{line}")));
         }
         Command::Rebalance(options) => return printed(rebalance::run(options, |line| eprintln!("{line}"))),
-        Command::Regions(options) => return regions(&options),
+        Command::Regions(options) => return judged(regions::run(&options, |line| eprintln!("{line}"))),
+        Command::Service(options) => return judged(service::run(options, |line| eprintln!("{line}"))),
         Command::Recover {
             peers,
             entries,
@@ -276,8 +281,8 @@ fn transports(plan: transports::Plan) -> ExitCode {
     printed(transports::run(plan, |line| eprintln!("{line}")))
 }
 
-fn regions(options: &regions::Options) -> ExitCode {
-    match regions::run(options, |line| eprintln!("{line}")) {
+fn judged(measured: meshkit_bench::Result<Report>) -> ExitCode {
+    match measured {
         Ok(report) => {
             println!("{}", report.markdown());
             ExitCode::from(u8::from(!report.passed()))

@@ -89,7 +89,7 @@ fn make(
     let (made, operation) = world.create_namespace(number, plan.shards, 0)?;
     let mesh = &world.state.mesh;
     let layout = timed(laid, || {
-        let members = Members::of(mesh, &made.spec);
+        let members = Members::of(mesh, &made);
         layout(mesh, &made.id, &made.spec, members, Purpose::Balance)
     });
     let shards: Vec<usize> = (0..plan.shards as usize).collect();

@@ -16,6 +16,7 @@ use crate::{
     controller::{Controller, Node, PROPOSAL_TIMEOUT, Pass},
     describe::Describe,
     drain::Drain,
+    joins::Joins,
     keys::Keys,
     loads::LoadTracker,
     namespaces::Namespaces,
@@ -268,6 +269,7 @@ fn start_mesh_loops(group: &mut Group, config: &Config, senses: &Senses) {
     group.spawn(Rebalancer::new(senses.rebalancer.clone()));
     group.spawn(Retention::new());
     group.spawn(Approvals::new());
+    group.spawn(Joins::new());
     group.spawn(Checkpoint::new(config.checkpoints, config.signer.clone()));
 }
 

@@ -14,6 +14,7 @@ mod controller;
 mod describe;
 mod drain;
 mod driver;
+mod joins;
 mod keys;
 mod loads;
 mod namespaces;

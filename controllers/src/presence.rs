@@ -75,6 +75,16 @@ impl Hearing {
         Some(Answer { lease_ms, next_ms })
     }
 
+    /// Returns true if a suspect peer's last lease has expired; false while this node does not listen.
+    #[must_use]
+    pub fn lease_expired(&self, peer: &PeerId, known: Known, now_ms: u64) -> bool {
+        let inner = self.0.lock();
+        inner
+            .table
+            .as_ref()
+            .is_some_and(|table| table.lease_expired(peer, known, now_ms))
+    }
+
     /// Returns the latest heartbeat of every peer; `None` while this node does not listen.
     #[must_use]
     pub fn reports(&self) -> Option<Reports> {
@@ -185,8 +195,7 @@ impl Presence {
             return Findings::default();
         }
         table.retain(|peer| mesh.peer(peer).is_some());
-        let known = mesh.peers_after(None).map(|peer| (&peer.id, Known::of(peer)));
-        let findings = table.judge(now_ms, known);
+        let findings = table.judge(now_ms, Known::all(mesh));
         let before = std::mem::replace(&mut inner.mass_silence, findings.mass_silence);
         match (before, findings.mass_silence) {
             (None, Some(MassSilence { silent, of })) => tracing::warn!(
@@ -329,6 +338,7 @@ mod tests {
             status_before_drain: None,
             health,
             health_since_ms: 1,
+            joined: None,
             operation: None,
             status_reason: String::new(),
             meta: Meta::default(),
@@ -364,6 +374,8 @@ mod tests {
             health: Health::Alive,
             since_ms: 0,
             going: false,
+            joined: None,
+            may_serve: true,
         };
         let mut table = Table::new(terms, 0);
         let ids = [id(0), id(1)];

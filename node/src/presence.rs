@@ -17,6 +17,10 @@ impl ports::Presence for Presence {
         })
     }
 
+    fn lease_expired(&self, peer: &PeerId, known: Known, now_ms: u64) -> bool {
+        self.0.lease_expired(peer, known, now_ms)
+    }
+
     fn heard(&self, peers: &[PeerId]) -> Vec<Option<Heard>> {
         self.0.of(peers)
     }

@@ -75,6 +75,8 @@ codes! {
     ScopeMissing: "scope_missing", 403, PermissionDenied, 4, false;
     /// There is no such record or path.
     NotFound: "not_found", 404, NotFound, 1, false;
+    /// No namespace belongs to the service that a peer tries to join.
+    ServiceUnknown: "service_unknown", 404, NotFound, 1, false;
     /// The path does not take this HTTP method.
     MethodNotAllowed: "method_not_allowed", 405, Unimplemented, 2, false;
     /// The caller takes no form that the answer has.

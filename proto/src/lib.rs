@@ -14,6 +14,7 @@ pub mod json;
 pub mod link;
 pub mod methods;
 pub mod names;
+mod redacted;
 
 /// The generated messages and services of `meshkit.v1`.
 #[allow(

@@ -6,12 +6,13 @@ use prost_reflect::{DynamicMessage, ExtensionDescriptor, Kind, MessageDescriptor
 
 use crate::pool;
 
-/// What a caller must hold. Higher includes lower, all but `mesh.peer`, which stands beside the ladder: see
-/// [`Scope::LADDER`].
+/// A permission that a caller must hold. Within [`Scope::LADDER`], higher scopes include lower ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Scope {
     /// `mesh.peer`: to speak as the peer that the credential names. No other scope includes it.
     Peer,
+    /// `mesh.join`: to join peers to the service that the credential names. `mesh.admin` may join any service.
+    Join,
     /// `mesh.read`: lists, records, status.
     Read,
     /// `mesh.observe`: audit, metrics, watches.
@@ -31,6 +32,7 @@ impl Scope {
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Peer => "mesh.peer",
+            Self::Join => "mesh.join",
             Self::Read => "mesh.read",
             Self::Observe => "mesh.observe",
             Self::Operate => "mesh.operate",
@@ -41,7 +43,7 @@ impl Scope {
     /// The scope of that name.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        [Self::Peer]
+        [Self::Peer, Self::Join]
             .into_iter()
             .chain(Self::LADDER)
             .find(|scope| scope.as_str() == text)
@@ -276,6 +278,7 @@ impl Options {
             Some(3) => Scope::Operate,
             Some(4) => Scope::Admin,
             Some(5) => Scope::Peer,
+            Some(6) => Scope::Join,
             other => return Err(format!("{name}: no scope ({other:?})")),
         };
         let action = options

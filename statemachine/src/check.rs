@@ -172,6 +172,16 @@ rules! {
     SESSIONS_BELOW_LIMIT: "resource_exhausted", "there is room for one more session";
     /// Revoking credentials.
     REVOCATIONS_BELOW_LIMIT: "resource_exhausted", "there is room for one more revocation";
+    /// Joining.
+    SERVICE_EXISTS: "service_unknown", "a namespace belongs to the service";
+    /// Joining.
+    NAME_OF_SERVICE: "already_exists", "no registered peer and no other service has the name";
+    /// Joining.
+    NAME_FREE: "name_in_use", "no other process can hold a lease under the name";
+    /// Joining.
+    JOINED_BELOW_LIMIT: "join_limit", "the service has room for one more peer";
+    /// Leaving.
+    SECRET_IS_CURRENT: "unauthenticated", "the caller has the peer's current secret";
     /// Lifting a revocation.
     REVOCATION_EXISTS: "not_found", "the subject has a revocation";
     /// Deciding a request for approval.

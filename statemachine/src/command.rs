@@ -8,11 +8,12 @@ use serde::{Deserialize, Serialize};
 use crate::handlers::{
     AbortFailover, AdvanceDrainPeers, AdvancePlan, AdvanceReshape, ApprovePlan, ApproveStaged, BeginFailover,
     BeginMoves, BeginSession, CancelPlan, ChangeVoters, CompactHistory, CreateNamespace, CreateNamespaceWithRebalance,
-    CreatePlan, DeleteNamespace, DrainPeerWithTerms, DrainPeers, EndMoveStep, EndSessions, EndStaged, EnrollCluster,
-    ExpireDrain, ExpirePlans, FinishFailover, Freeze, HandOver, HoldShard, ImportTail, LiftRevocation, MoveShard,
-    ObservePeers, PatchPeerSpec, PausePlan, PlaceCopies, Reclaim, RecordChange, RecordProgress, RejectPlan,
-    RejectStaged, ReshapeNamespace, ResumePlan, RevokeCredentials, RollbackPlan, Seize, SetConfigWithWitness,
-    SetNamespacePolicy, SetRebalancePolicy, SetRebalancer, SettleVoters, ShapeNamespace,
+    CreatePlan, CreateServiceNamespace, DeleteNamespace, DrainPeerWithTerms, DrainPeers, EndMoveStep, EndSessions,
+    EndStaged, EnrollCluster, ExpireDrain, ExpirePlans, FenceShards, FinishFailover, ForgetPeers, Freeze, HandOver,
+    HoldShard, ImportTail, JoinPeer, LeavePeer, LiftRevocation, MoveShard, ObservePeers, PatchPeerSpec, PausePlan,
+    PlaceCopies, Reclaim, RecordChange, RecordProgress, RejectPlan, RejectStaged, ReshapeNamespace, ResumePlan,
+    RevokeCredentials, RollbackPlan, Seize, SetConfigWithWitness, SetNamespacePolicy, SetRebalancePolicy,
+    SetRebalancer, SettleVoters, ShapeNamespace,
 };
 use crate::{
     Checks, Event, MeshState, Origin, Position, Record, Rejection, Rule, Stamp, TimelineId,
@@ -249,6 +250,11 @@ table! {
     ImportTail,
     RevokeCredentials,
     LiftRevocation,
+    CreateServiceNamespace,
+    JoinPeer,
+    LeavePeer,
+    FenceShards,
+    ForgetPeers,
 }
 
 impl Command {

@@ -210,6 +210,10 @@ pub enum Event {
         /// The verdict on each unit, by its revision in the tail.
         verdicts: Vec<(Revision, ImportVerdict)>,
     },
+    /// A process joined under a new name, or took a name over.
+    PeerJoined(PeerId),
+    /// A joined peer reported that it has stopped.
+    PeerLeft(PeerId),
 }
 
 /// A request that was refused before it became a command.

@@ -123,6 +123,10 @@ text_id! {
     ApprovalId
 }
 text_id! {
+    /// A service: the processes that join with one shared credential.
+    ServiceId
+}
+text_id! {
     /// A rebalance plan.
     PlanId
 }

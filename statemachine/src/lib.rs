@@ -54,7 +54,7 @@ pub use self::{
     handlers::*,
     ids::{
         ApprovalId, ClusterId, Epoch, Hash, ID_BYTES_MAX, InvalidId, MeshId, NamespaceId, NodeId, OperationId, PeerId,
-        PlanId, Revision, TimelineId,
+        PlanId, Revision, ServiceId, TimelineId,
     },
     position::{Etag, Position, Timeline},
     record::Record,

@@ -16,6 +16,7 @@
 //! and nobody is declared dead, until the longest of them is over.
 
 mod census;
+mod replaced;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,6 +24,8 @@ use std::{
 };
 
 pub use census::{Census, Known, MASS_SILENCE, MassSilence};
+
+pub use statemachine_rules::HOTTEST_MAX;
 
 use crate::{
     ClusterId, PeerId, Revision,
@@ -34,8 +37,6 @@ use crate::{
 pub const TELEMETRY_MAX: usize = 32;
 /// The longest name of such a figure, in bytes.
 pub const TELEMETRY_NAME_BYTES_MAX: usize = 64;
-/// The most shards whose load one heartbeat names.
-pub const HOTTEST_MAX: usize = 16;
 
 /// By what periods peers are judged; all in ms of mesh time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -194,6 +195,8 @@ pub struct Heard {
     steady: u32,
     /// When the last of them came in, in mesh time.
     counted_ms: u64,
+    /// The sender's [`Known::joined`].
+    joined: Option<Revision>,
 }
 
 impl Heard {
@@ -207,6 +210,7 @@ impl Heard {
             returned: false,
             steady: 1,
             counted_ms: last_ms,
+            joined: None,
         }
     }
 }
@@ -251,6 +255,11 @@ impl Table {
     pub fn beat(&mut self, peer: &PeerId, known: Known, received_ms: u64, report: Report) -> u64 {
         let leaving = report.condition == Condition::Leaving;
         let before = self.heard.get(peer);
+        // A late heartbeat of a process whose name was taken over must not count for its successor.
+        if known.joined.is_some() && before.is_some_and(|heard| heard.joined > known.joined) {
+            return 0;
+        }
+        let before = before.filter(|heard| heard.joined == known.joined);
         let last_ms = before.map_or(received_ms, |heard| heard.last_ms);
         let in_time = received_ms.saturating_sub(last_ms) < self.terms.suspect_after_ms;
         let (steady, counted_ms) = match before {
@@ -281,6 +290,7 @@ impl Table {
             returned,
             steady,
             counted_ms,
+            joined: known.joined,
         };
         self.heard.insert(peer.clone(), Arc::new(heard));
         let over = self
@@ -319,8 +329,11 @@ impl Table {
         let (mut silent, mut back_again, mut there) = (0_u64, 0_u64, 0_u64);
         let mut over = Vec::new();
         for (peer, known) in known {
-            let quiet = self.is_silent(peer, known.health, now_ms);
-            let back = !quiet && self.is_steady(peer);
+            if known.joined.is_some() && self.heard.get(peer).is_some_and(|heard| heard.joined < known.joined) {
+                self.heard.remove(peer);
+            }
+            let quiet = self.is_silent(peer, known, now_ms);
+            let back = !quiet && known.may_serve && self.is_steady(peer);
             let going = known.going || self.is_leaving(peer);
             if known.health != Health::Alive {
                 self.accused.remove(peer);
@@ -343,10 +356,13 @@ impl Table {
                 Health::Suspect => {
                     if back {
                         findings.seen.push((peer.clone(), Health::Suspect, Health::Alive));
-                    } else if quiet && self.is_over(known.since_ms.max(self.out.forked_ms.unwrap_or_default()), now_ms)
-                    {
+                    } else if self.lease_expired(peer, known, now_ms) {
                         over.push((going, (peer.clone(), Health::Suspect, Health::Dead)));
                     }
+                }
+                // It has never held a lease, so there is none to wait for.
+                Health::Unknown if quiet && known.joined.is_some() => {
+                    findings.seen.push((peer.clone(), Health::Unknown, Health::Dead));
                 }
                 Health::Unknown | Health::Dead => {
                     if back {
@@ -363,6 +379,13 @@ impl Table {
         let dead = over.into_iter().filter(|(going, _)| *going || !held_back);
         findings.seen.extend(dead.map(|(_, seen)| seen));
         findings
+    }
+
+    /// Returns true if a suspect peer is still silent and its last lease has expired. Mass silence does not change that.
+    #[must_use]
+    pub fn lease_expired(&self, peer: &PeerId, known: Known, now_ms: u64) -> bool {
+        let since_ms = known.since_ms.max(self.out.forked_ms.unwrap_or_default());
+        known.health == Health::Suspect && self.is_silent(peer, known, now_ms) && self.is_over(since_ms, now_ms)
     }
 
     /// What was proposed of these peers has become of whatever it could: the state says how they are.
@@ -388,11 +411,12 @@ impl Table {
 
     /// Whether a peer has been silent for too long, as far as this leader can tell. Of one that is suspected already a
     /// leader before has found it: then there is no new term, or leaders that do not last would put it off for ever.
-    fn is_silent(&self, peer: &PeerId, health: Health, now_ms: u64) -> bool {
-        let last_ms = match (self.heard.get(peer), health) {
+    fn is_silent(&self, peer: &PeerId, known: Known, now_ms: u64) -> bool {
+        let last_ms = match (self.heard.get(peer), known.health) {
             (Some(heard), _) => heard.last_ms,
             (None, Health::Suspect) => return true,
-            (None, Health::Unknown | Health::Alive | Health::Dead) => self.since_ms,
+            (None, Health::Unknown) => self.since_ms.max(known.since_ms),
+            (None, Health::Alive | Health::Dead) => self.since_ms,
         };
         now_ms.saturating_sub(last_ms) >= self.terms.suspect_after_ms
     }

@@ -57,6 +57,8 @@ pub const FREE: &[(&str, &str)] = &[
         "peers.patch",
         "moves shards only through plans, which `rebalance.mode` and `rebalance.newcomers` govern",
     ),
+    ("peers.join", "adds capacity, as `peers.register` does"),
+    ("peers.leave", "reports that the caller has already stopped"),
     ("peers.cordon", "leaves every shard where it is"),
     ("peers.uncordon", "puts a peer back into service"),
     ("peers.undrain", "puts a peer back into service"),
@@ -191,9 +193,12 @@ mod tests {
         "limits.shards",
         "limits.moves",
         "limits.moves_per_peer",
+        "join.peers_max",
+        "join.per_minute",
         // Records that are dropped because of these stay in the history.
         "limits.operations",
         "limits.approvals",
+        "join.forget_after",
         // For how long a retry is known.
         "retention.idempotency_ulid",
         "retention.idempotency_key",

@@ -19,13 +19,15 @@ mod shards;
 mod level_3;
 #[macro_use]
 mod regions;
+#[macro_use]
+mod joining;
 
 use std::{fmt::Display, ops::RangeInclusive};
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ApprovalId, ClusterId, Epoch, Etag, Inactivity, NamespaceId, OperationId, PeerId, PlanId, Revision,
+    ApprovalId, ClusterId, Epoch, Etag, Inactivity, NamespaceId, OperationId, PeerId, PlanId, Revision, ServiceId,
     record::{
         ApprovalState, Approvers, ClusterPhase, FencingToken, Guardrail, MoveStep, NamespacePhase, OperationState,
         PlanState, PlanVerb, Scope, ShardId, ShardStatus, Staleness,
@@ -33,7 +35,7 @@ use crate::{
 };
 
 // The order of sections, and of entries within them, is part of the encoding.
-rejections! { [general mesh approvals drains shards level_3 regions] }
+rejections! { [general mesh approvals drains shards level_3 regions joining] }
 
 impl Rejection {
     pub(crate) fn invalid(field: impl Into<String>, why: impl Into<String>) -> Self {

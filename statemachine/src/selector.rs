@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use crate::{Rejection, record::Attributes};
 
 use quoted::Quoted;
-pub use quoted::quote;
+pub use statemachine_rules::selector::quote;
 
 /// The longest selector, in bytes.
 pub const SELECTOR_BYTES_MAX: usize = 4096;

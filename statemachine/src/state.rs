@@ -8,6 +8,7 @@ mod load;
 mod plans;
 mod records;
 mod scrub;
+mod services;
 mod shards;
 mod topology;
 mod write;
@@ -18,7 +19,7 @@ use imbl::{OrdMap, OrdSet, Vector};
 
 pub use self::load::{LoadError, Loader};
 pub use self::scrub::{Mismatch, Tally};
-use self::{approvals::Approvals, plans::Plans, shards::Shards};
+use self::{approvals::Approvals, plans::Plans, services::Services, shards::Shards};
 use crate::{
     ClusterId, ClusterState, Epoch, Hash, OperationId, PeerId, Position, Revision, Stamp,
     codec::{self, Format},
@@ -73,6 +74,7 @@ pub struct MeshState {
     topology: Option<Row<Topology>>,
     certificates: OrdMap<Hash, Row<Certificate>>,
     peers: OrdMap<PeerId, Row<Peer>>,
+    services: Services,
     operations: OrdMap<OperationId, Row<Operation>>,
     running: OrdSet<OperationId>,
     approvals: Approvals,

@@ -3,8 +3,10 @@
 //! It owns the caller's side of the contract: where to connect and as whom ([`Context`]), HTTP/3 where it can be had and
 //! HTTP/2 where not ([`Transport`]), finding a node that answers and following the leader and the active cluster ([`Client`]), retries that
 //! cannot apply twice (one idempotency key per mutation, kept over every attempt), typed errors ([`Error`]), the
-//! offline check of the audit trail ([`audit`]), which peer serves which key ([`ShardMap`]), and what a data-plane peer
+//! offline check of the audit trail (`audit`), which peer serves which key ([`Router`]), and what a data-plane peer
 //! has to do so that nobody else serves what it serves ([`Peer`]).
+//!
+//! Applications add the crate `meshkit`, which re-exports this one without the default feature `audit`.
 //!
 //! It deliberately does not own: how anything is shown (that is `cli/`), what the rules of the mesh are (that is
 //! `statemachine/`), and any cache of the mesh's state but the map of shards and the clusters' endpoints.
@@ -27,7 +29,9 @@
 //! # }
 //! ```
 
+#[cfg(feature = "audit")]
 pub mod audit;
+#[cfg(feature = "audit")]
 pub mod backup;
 mod client;
 mod code;
@@ -43,9 +47,11 @@ pub mod methods;
 pub mod peer;
 mod pool;
 mod rng;
+pub mod router;
 mod routing;
 pub mod selector;
 pub mod shards;
+#[cfg(feature = "audit")]
 pub mod tail;
 mod tls;
 pub mod watch;
@@ -62,6 +68,7 @@ pub use exchange::{Answer, Meta};
 pub use methods::{Method, Mutation};
 pub use peer::Peer;
 pub use rng::{Entropy, SystemEntropy};
+pub use router::{Route, Router};
 pub use shards::ShardMap;
 pub use tls::TlsConnect;
 pub use watch::Watch;

@@ -180,6 +180,10 @@ methods! {
     record patch_peer = PatchPeer("PeerService", "PatchPeer"): PatchPeerRequest -> Peer;
     /// Removes a peer that holds nothing. Answers the record as it was last.
     record deregister_peer = DeregisterPeer("PeerService", "DeregisterPeer"): DeregisterPeerRequest -> Peer;
+    /// Registers a peer of a service and returns its secret. [`Peer::join`](crate::Peer::join) also runs the peer.
+    record join_peer = JoinPeer("JoinService", "JoinPeer"): JoinPeerRequest -> JoinPeerResponse;
+    /// Frees the name of a joined peer that has stopped all its shards. Needs the peer's secret.
+    record leave_peer = LeavePeer("JoinService", "LeavePeer"): LeavePeerRequest -> Peer;
     /// Stops new work from reaching the peer.
     record cordon_peer = CordonPeer("PeerService", "CordonPeer"): CordonPeerRequest -> Peer;
     /// Lets new work reach the peer again.

@@ -16,6 +16,7 @@ use crate::{
     connect::{BoxStream, Connect, ConnectError, QuicError, Stage},
 };
 
+mod period;
 pub(crate) mod validity;
 
 /// How often a QUIC connection asks for a sign of life while nothing else is said. A node whose program has ended is
@@ -66,7 +67,7 @@ impl TlsConnect {
             None => builder.with_no_client_auth(),
             Some((cert, key)) => {
                 let chain = cert.certificates()?;
-                certificate_validity = chain.first().and_then(validity::period);
+                certificate_validity = chain.first().and_then(period::period);
                 let private = pem::private_key(key.file);
                 let key =
                     private.map_err(|problem| key.unusable(&problem, "give the PEM file of the certificate's key"))?;
@@ -135,7 +136,7 @@ impl<'f> Pem<'f> {
     /// Returns a warning if no certificate of a CA file is valid now. Rustls ignores the dates of trust anchors.
     pub(crate) fn lapse_warning(self) -> Option<String> {
         let certificates = self.certificates().ok()?;
-        let periods = certificates.iter().filter_map(validity::period);
+        let periods = certificates.iter().filter_map(period::period);
         let lapses = periods.map(|period| Some((*period.end(), validity::describe_lapse(&period)?)));
         let (_, latest) = lapses.collect::<Option<Vec<_>>>()?.into_iter().max()?;
         Some(format!(

@@ -56,6 +56,9 @@ pub fn of_unit_to_verify(unit: &Unit) -> v1::AuditRecord {
         if let Some(Form::Namespace(namespace)) = &mut record.record {
             let defaults = rebalance_policy(&RebalancePolicy::default());
             namespace.rebalance.take_if(|rules| *rules == defaults);
+            if namespace.ownership() == v1::namespace::Ownership::Exclusive {
+                namespace.set_ownership(v1::namespace::Ownership::Unspecified);
+            }
         }
     }
     shown

@@ -25,7 +25,7 @@ pub use approval::{approval, approvers, has_status};
 pub use audit::{audit, change, of_unit, of_unit_to_verify, of_unit_without_changes, record};
 pub use cluster::{cluster, cluster_phase};
 pub use config::{ADDRESS_UNIT, UNKNOWN_UNIT, choice, config, setting_text};
-pub use namespace::{hand_off, namespace, namespace_phase};
+pub use namespace::{hand_off, namespace, namespace_phase, ownership};
 pub use operation::{is_in_state, operation};
 pub use peer::{peer, peer_status};
 pub use rebalance::{guardrail, peer_load, plan, plan_head, plan_state, rebalancer};

@@ -1,7 +1,9 @@
 //! Namespaces.
 
 use proto::v1;
-use statemachine::record::{HandOff, Namespace, NamespacePhase, NamespacePolicy, RebalancePolicy, StrategyKind};
+use statemachine::record::{
+    HandOff, Namespace, NamespacePhase, NamespacePolicy, Ownership, RebalancePolicy, StrategyKind,
+};
 
 use crate::time;
 
@@ -24,6 +26,8 @@ pub fn namespace(namespace: &Namespace) -> v1::Namespace {
             .as_ref()
             .map(ToString::to_string)
             .unwrap_or_default(),
+        service: namespace.service.as_ref().map(ToString::to_string).unwrap_or_default(),
+        ownership: ownership(namespace.ownership).into(),
         ticket: namespace.ticket.clone(),
         version: meta.version,
         etag: meta.etag().to_string(),
@@ -31,6 +35,15 @@ pub fn namespace(namespace: &Namespace) -> v1::Namespace {
         changed_revision: meta.changed.revision.0,
         created_at: Some(time(meta.created_wall_ms)),
         changed_at: Some(time(meta.changed_wall_ms)),
+    }
+}
+
+/// Converts an ownership policy.
+#[must_use]
+pub fn ownership(ownership: Ownership) -> v1::namespace::Ownership {
+    match ownership {
+        Ownership::Exclusive => v1::namespace::Ownership::Exclusive,
+        Ownership::Affinity => v1::namespace::Ownership::Affinity,
     }
 }
 

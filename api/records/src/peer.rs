@@ -40,6 +40,7 @@ pub fn peer(peer: &Peer) -> v1::Peer {
         changed_revision: meta.changed.revision.0,
         created_at: Some(time(meta.created_wall_ms)),
         changed_at: Some(time(meta.changed_wall_ms)),
+        service: peer.service().map(ToString::to_string).unwrap_or_default(),
         status_reason: peer.status_reason.clone(),
     }
 }

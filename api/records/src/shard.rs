@@ -26,6 +26,8 @@ pub fn shard(shard: &Shard) -> v1::Shard {
         moving: shard.moving.as_ref().map(moving),
         ticket: shard.ticket.clone(),
         owner_endpoints: Vec::new(),
+        ownership: v1::namespace::Ownership::Unspecified.into(),
+        shard_count: 0,
         version: meta.version,
         etag: meta.etag().to_string(),
         created_revision: meta.created.revision.0,

@@ -72,6 +72,9 @@ pub trait Presence: Send + Sync + 'static {
     /// state then had the peer. None while this node does not listen: it does not lead, or has only begun to.
     fn beat(&self, peer: &PeerId, known: Known, received_ms: u64, report: Report) -> Option<Beat>;
 
+    /// Returns true if every lease of the peer has certainly expired at `now_ms` of mesh time.
+    fn lease_expired(&self, peer: &PeerId, known: Known, now_ms: u64) -> bool;
+
     /// What was heard of each of these peers, in their order.
     fn heard(&self, peers: &[PeerId]) -> Vec<Option<Heard>>;
 

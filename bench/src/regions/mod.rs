@@ -6,7 +6,6 @@ mod fleet;
 mod lag;
 mod meshes;
 mod planned;
-mod report;
 mod writers;
 
 use std::time::Duration;
@@ -17,8 +16,7 @@ use node_harness::{RegionOptions, Regions};
 use proto::v1;
 use tokio::runtime::{Handle, Runtime};
 
-pub use self::report::Report;
-use crate::{Error, Result};
+use crate::{Error, Result, report::Report};
 
 /// The limit of waits that are not measured.
 const PATIENCE: Duration = Duration::from_secs(60);

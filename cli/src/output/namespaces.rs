@@ -23,6 +23,14 @@ pub fn phase(phase: namespace::Phase) -> Text {
     }
 }
 
+/// Returns the ownership policy as `--ownership` spells it. Older nodes send none, and have only exclusive namespaces.
+fn ownership(namespace: &Namespace) -> Text {
+    Text::new(match namespace.ownership() {
+        namespace::Ownership::Unspecified | namespace::Ownership::Exclusive => "exclusive",
+        namespace::Ownership::Affinity => "affinity",
+    })
+}
+
 /// A duration of the contract as people write it; `-` where there is none.
 pub fn duration(duration: Option<&prost_types::Duration>) -> String {
     let Some(duration) = duration else {
@@ -87,7 +95,16 @@ impl Show for Namespace {
 
     fn header(wide: bool) -> Vec<&'static str> {
         let mut header = vec![
-            "id", "phase", "shards", "replicas", "strategy", "region", "selector", "changed",
+            "id",
+            "phase",
+            "shards",
+            "replicas",
+            "strategy",
+            "region",
+            "selector",
+            "service",
+            "ownership",
+            "changed",
         ];
         if wide {
             header.extend([
@@ -114,6 +131,8 @@ impl Show for Namespace {
             Text::from(word(self.strategy().as_str_name())),
             Text::new(&self.region),
             Text::new(&self.selector),
+            Text::new(&self.service),
+            ownership(self),
             if look.wide {
                 rfc3339(changed).into()
             } else {
@@ -147,6 +166,8 @@ impl Show for Namespace {
             ("strategy", Text::from(word(self.strategy().as_str_name()))),
             ("region", Text::new(&self.region)),
             ("selector", Text::new(&self.selector)),
+            ("service", Text::new(&self.service)),
+            ("ownership", ownership(self)),
             ("hand-off", Text::new(&hand_off)),
             ("moves at once", Text::new(&moves_max)),
             ("time for a step", Text::new(&step)),

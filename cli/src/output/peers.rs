@@ -47,6 +47,7 @@ impl Show for Peer {
                 "version",
                 "revision",
                 "operation",
+                "service",
                 "reason",
             ]);
         }
@@ -77,6 +78,7 @@ impl Show for Peer {
                 self.version.into(),
                 self.changed_revision.into(),
                 Text::new(&self.operation),
+                Text::new(&self.service),
                 Text::new(&self.status_reason),
             ]);
         }
@@ -94,6 +96,7 @@ impl Show for Peer {
             ("reason", Text::new(&self.status_reason)),
             ("health", health(self.health())),
             ("cluster", Text::new(&self.cluster)),
+            ("service", Text::new(&self.service)),
             ("role", Text::new(&self.role)),
             ("region", Text::new(&self.region)),
             ("zone", Text::new(&self.zone)),

@@ -21,6 +21,7 @@ mod pipes;
 mod rebalance;
 mod records;
 mod regions;
+mod services;
 mod shards;
 mod terminal;
 mod trail;

@@ -2,6 +2,7 @@
 
 mod apart;
 mod grow;
+mod join_token;
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;

@@ -57,27 +57,7 @@ pub enum Command {
         days: u32,
     },
     /// Issue a client's certificate and key.
-    Client {
-        /// The authority that signs.
-        #[command(flatten)]
-        ca: CaFiles,
-        /// The mesh's id.
-        #[arg(long)]
-        mesh: String,
-        /// The client's name.
-        #[arg(long, required_unless_present = "peer")]
-        name: Option<String>,
-        /// The id of the peer whose certificate it is: with `[[auth.binding]]` of `mesh.peer` it heartbeats and
-        /// acknowledges as that peer.
-        #[arg(long, conflicts_with = "name")]
-        peer: Option<String>,
-        /// Where the files go.
-        #[command(flatten)]
-        output: Output,
-        /// Days until it expires; never later than the CA.
-        #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=36_500))]
-        days: u32,
-    },
+    Client(ClientArgs),
     /// Issue a certificate anew for the same key, identity and names.
     Renew {
         /// The authority that signs.
@@ -105,6 +85,54 @@ pub enum Command {
     Witness(WitnessArgs),
     /// Sign an attestation statement for the identity and key in a node's or witness's certificate.
     Attest(AttestArgs),
+}
+
+/// Arguments of `certs client`.
+#[derive(Debug, Args)]
+pub struct ClientArgs {
+    /// The authority that signs.
+    #[command(flatten)]
+    ca: CaFiles,
+    /// The mesh's id.
+    #[arg(long)]
+    mesh: String,
+    /// The client's name.
+    #[arg(long, required_unless_present_any = ["peer", "service"])]
+    name: Option<String>,
+    /// The id of the peer whose certificate it is: with `[[auth.binding]]` of `mesh.peer` it heartbeats and
+    /// acknowledges as that peer.
+    #[arg(long, conflicts_with = "name")]
+    peer: Option<String>,
+    /// The service whose processes share the certificate. With an `[[auth.binding]]` of `mesh.join`, they join it as peers.
+    #[arg(long, conflicts_with_all = ["name", "peer"])]
+    service: Option<String>,
+    /// Where the files go.
+    #[command(flatten)]
+    output: Output,
+    /// Days until it expires; never later than the CA.
+    #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=36_500))]
+    days: u32,
+}
+
+impl ClientArgs {
+    fn issue(&self) -> Result<Issued, Error> {
+        let mesh = id("mesh", &self.mesh)?.to_owned();
+        let identity = match (&self.peer, &self.service) {
+            (Some(peer), _) => Identity::Peer {
+                mesh,
+                id: id("peer", peer)?.to_owned(),
+            },
+            (None, Some(service)) => Identity::Service {
+                mesh,
+                name: id("service", service)?.to_owned(),
+            },
+            (None, None) => Identity::Client {
+                mesh,
+                name: id("client", self.name.as_deref().unwrap_or_default())?.to_owned(),
+            },
+        };
+        issue::issue(&self.ca.load()?, &identity, &[], self.days)
+    }
 }
 
 /// Arguments of `certs witness`.
@@ -184,7 +212,7 @@ pub struct TokenArgs {
     #[arg(long)]
     mesh: String,
     /// Whose token it is.
-    #[arg(long, required_unless_present = "peer")]
+    #[arg(long, required_unless_present_any = ["peer", "service"])]
     subject: Option<String>,
     /// The id of the peer whose token it is. The token holds `mesh.peer` and every `--scope`. Without
     /// `--own-shards-only` it also holds `mesh.observe`, which reads all records and the audit trail.
@@ -193,8 +221,11 @@ pub struct TokenArgs {
     /// With `--peer`: grant only `mesh.peer`. Recommended unless the program also routes requests to other peers.
     #[arg(long, requires = "peer", conflicts_with_all = ["scopes", "subject"])]
     own_shards_only: bool,
+    /// The service whose processes share the token. It holds only `mesh.join`: joining that service and reading its shard map.
+    #[arg(long, conflicts_with_all = ["subject", "peer", "own_shards_only", "scopes"])]
+    service: Option<String>,
     /// `mesh.read`, `mesh.observe`, `mesh.operate`, `mesh.admin` or, for a peer, `mesh.peer`. Repeat for more.
-    #[arg(long = "scope", required_unless_present = "peer")]
+    #[arg(long = "scope", required_unless_present_any = ["peer", "service"])]
     scopes: Vec<String>,
     /// How long it is good for, such as 1h30m or 30d.
     #[arg(long, default_value = "12h", value_parser = token::parse_ttl)]
@@ -217,6 +248,14 @@ impl TokenArgs {
     fn claims(&self) -> Result<Claims, Error> {
         let mesh = id("mesh", &self.mesh)?.to_owned();
         let (issuer, key_id) = (self.issuer.clone(), self.key_id.clone());
+        if let Some(service) = &self.service {
+            let claims = Claims::of_service(&mesh, id("service", service)?, self.ttl);
+            return Ok(Claims {
+                issuer,
+                key_id,
+                ..claims
+            });
+        }
         if let Some(peer) = &self.peer {
             let mut claims = Claims::of_peer(&mesh, id("peer", peer)?, self.ttl);
             if !self.own_shards_only {
@@ -268,27 +307,7 @@ pub fn run(command: &Command) -> Result<Vec<PathBuf>, Error> {
             let ca = ca.load()?.replacing(&with(&output.out, "crt"));
             output.write(&issue::issue(&ca, &identity, hosts, *days)?)
         }
-        Command::Client {
-            ca,
-            mesh,
-            name,
-            peer,
-            output,
-            days,
-        } => {
-            let mesh = id("mesh", mesh)?.to_owned();
-            let identity = match (peer, name) {
-                (Some(peer), _) => Identity::Peer {
-                    mesh,
-                    id: id("peer", peer)?.to_owned(),
-                },
-                (None, name) => Identity::Client {
-                    mesh,
-                    name: id("client", name.as_deref().unwrap_or_default())?.to_owned(),
-                },
-            };
-            output.write(&issue::issue(&ca.load()?, &identity, &[], *days)?)
-        }
+        Command::Client(args) => args.output.write(&args.issue()?),
         Command::Renew { ca, cert, key, days } => {
             let certificate = issue::renew(&ca.load()?.replacing(cert), cert, key, *days)?;
             files::write(

@@ -37,6 +37,13 @@ pub enum Identity {
         /// The peer's id.
         id: String,
     },
+    /// `spiffe://<mesh>/service/<name>`
+    Service {
+        /// The mesh.
+        mesh: String,
+        /// The service's name.
+        name: String,
+    },
     /// `spiffe://<mesh>/witness`
     Witness {
         /// The mesh.
@@ -50,6 +57,7 @@ impl fmt::Display for Identity {
             Self::Node { mesh, cluster, node } => write!(f, "spiffe://{mesh}/cluster/{cluster}/node/{node}"),
             Self::Client { mesh, name } => write!(f, "spiffe://{mesh}/client/{name}"),
             Self::Peer { mesh, id } => write!(f, "spiffe://{mesh}/peer/{id}"),
+            Self::Service { mesh, name } => write!(f, "spiffe://{mesh}/service/{name}"),
             Self::Witness { mesh } => write!(f, "spiffe://{mesh}/witness"),
         }
     }
@@ -59,13 +67,15 @@ impl Identity {
     /// Returns the mesh that the identity belongs to.
     pub fn mesh(&self) -> &str {
         match self {
-            Self::Node { mesh, .. } | Self::Client { mesh, .. } | Self::Peer { mesh, .. } | Self::Witness { mesh } => {
-                mesh
-            }
+            Self::Node { mesh, .. }
+            | Self::Client { mesh, .. }
+            | Self::Peer { mesh, .. }
+            | Self::Service { mesh, .. }
+            | Self::Witness { mesh } => mesh,
         }
     }
 
-    /// Reads a SPIFFE id of one of the four forms; `None` for anything else.
+    /// Reads a SPIFFE id of one of these forms; `None` for anything else.
     pub fn parse(uri: &str) -> Option<Self> {
         let mut parts = uri.strip_prefix("spiffe://")?.split('/');
         let mesh = parts.next().filter(|mesh| is_id(mesh))?.to_owned();
@@ -83,6 +93,10 @@ impl Identity {
                 }
             }
             ("client", Some(name), None, None) if is_id(name) => Self::Client {
+                mesh,
+                name: name.to_owned(),
+            },
+            ("service", Some(name), None, None) if is_id(name) => Self::Service {
                 mesh,
                 name: name.to_owned(),
             },

@@ -84,6 +84,7 @@ fn params(identity: &Identity, names: Vec<SanType>) -> CertificateParams {
         Identity::Node { mesh, cluster, node } => (format!("{cluster} node {node}"), mesh),
         Identity::Client { mesh, name } => (format!("client {name}"), mesh),
         Identity::Peer { mesh, id } => (format!("peer {id}"), mesh),
+        Identity::Service { mesh, name } => (format!("service {name}"), mesh),
         Identity::Witness { mesh } => ("witness".to_owned(), mesh),
     };
     let mut params = CertificateParams::default();

@@ -257,6 +257,41 @@ fn a_peer_gets_a_certificate_and_a_token_of_its_own_name() {
 }
 
 #[test]
+fn service_credentials_name_the_service_and_hold_only_the_join_scope() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    certs(dir, "ca --mesh m --out DIR/ca").unwrap();
+    certs(
+        dir,
+        "client --ca DIR/ca.crt --ca-key DIR/ca.key --mesh m --service orders --out DIR/s",
+    )
+    .unwrap();
+    certs(
+        dir,
+        "renew --ca DIR/ca.crt --ca-key DIR/ca.key --cert DIR/s.crt --key DIR/s.key",
+    )
+    .unwrap();
+    let subject = identity::of_certificate(&der(&dir.join("s.crt"))).unwrap();
+    assert_eq!(subject, "spiffe://m/service/orders");
+
+    certs(dir, "jwt-key --out DIR/jwt").unwrap();
+    let sign = |flags| certs(dir, &format!("token --key DIR/jwt.key --mesh m --out DIR/t {flags}"));
+    for wrong in [
+        "--service orders/x",
+        "--subject alice --scope mesh.join",
+        "--subject spiffe://other/service/orders --scope mesh.join",
+        "--peer p1 --scope mesh.join",
+    ] {
+        assert!(matches!(sign(wrong), Err(Error::Invalid(_))), "{wrong}");
+    }
+    sign("--service orders").unwrap();
+    let token = std::fs::read_to_string(dir.join("t")).unwrap();
+    let token = jsonwebtoken::dangerous::insecure_decode::<serde_json::Value>(&token).unwrap();
+    assert_eq!(token.claims["sub"], subject);
+    assert_eq!(token.claims["scope"], "mesh.join");
+}
+
+#[test]
 fn durations_have_units_and_bounds() {
     assert_eq!(token::parse_ttl("90s").unwrap().as_secs(), 90);
     assert_eq!(token::parse_ttl("30d").unwrap().as_secs(), 2_592_000);

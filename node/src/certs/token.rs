@@ -13,11 +13,14 @@ use serde::Serialize;
 use super::identity::Identity;
 use super::{Error, files};
 
-/// The scopes there are. A higher one includes the lower, but for [`PEER`], which stands beside them.
-pub const SCOPES: [&str; 5] = ["mesh.read", "mesh.observe", "mesh.operate", "mesh.admin", PEER];
+/// All scopes. Each of the first four includes those before it.
+pub const SCOPES: [&str; 6] = ["mesh.read", "mesh.observe", "mesh.operate", "mesh.admin", PEER, JOIN];
 
 /// To speak as the peer that the subject names.
 pub const PEER: &str = "mesh.peer";
+
+/// The scope that joins peers to the service that the subject names.
+pub const JOIN: &str = "mesh.join";
 
 /// A new key to sign tokens with, PEM.
 #[derive(Debug)]
@@ -61,12 +64,25 @@ impl Claims {
             mesh: mesh.to_owned(),
             id: peer.to_owned(),
         };
+        Self::of(&identity, PEER, ttl)
+    }
+
+    /// Returns claims with only `mesh.join`: joining the service and reading its shard map.
+    pub fn of_service(mesh: &str, service: &str, ttl: Duration) -> Self {
+        let identity = Identity::Service {
+            mesh: mesh.to_owned(),
+            name: service.to_owned(),
+        };
+        Self::of(&identity, JOIN, ttl)
+    }
+
+    fn of(identity: &Identity, scope: &str, ttl: Duration) -> Self {
         Self {
             subject: identity.to_string(),
-            scopes: vec![PEER.to_owned()],
+            scopes: vec![scope.to_owned()],
             ttl,
             issuer: "meshkit".to_owned(),
-            mesh: mesh.to_owned(),
+            mesh: identity.mesh().to_owned(),
             key_id: String::new(),
         }
     }
@@ -96,7 +112,14 @@ pub fn sign(key_file: &Path, claims: &Claims) -> Result<String, Error> {
             SCOPES.join(", ")
         )));
     }
-    if scopes.contains(PEER) && !is_peer(&claims.subject, &claims.mesh) {
+    let identity = Identity::parse(&claims.subject).filter(|identity| identity.mesh() == claims.mesh);
+    if scopes.contains(JOIN) && !matches!(identity, Some(Identity::Service { .. })) {
+        return Err(Error::Invalid(format!(
+            "cannot grant {JOIN}: the subject is not spiffe://{}/service/NAME. Use `--service NAME`",
+            claims.mesh
+        )));
+    }
+    if scopes.contains(PEER) && !matches!(identity, Some(Identity::Peer { .. })) {
         return Err(Error::Invalid(format!(
             "{PEER} is for peers alone: the subject has to be spiffe://{}/peer/ID (`--peer ID`)",
             claims.mesh
@@ -156,10 +179,6 @@ pub(super) fn signing_key(key_file: &Path) -> Result<(Algorithm, EncodingKey), E
 pub(super) fn now_s() -> Result<u64, Error> {
     let now = SystemTime::UNIX_EPOCH.elapsed().map(|since| since.as_secs());
     now.map_err(|_| Error::Invalid("this machine's clock stands before 1970".to_owned()))
-}
-
-fn is_peer(subject: &str, mesh: &str) -> bool {
-    matches!(Identity::parse(subject), Some(Identity::Peer { mesh: of, .. }) if of == mesh)
 }
 
 /// Reads a duration such as `90s`, `15m`, `12h` or `30d`.

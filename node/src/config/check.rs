@@ -10,7 +10,14 @@ use super::sections::{
 };
 
 /// The scopes a binding may grant.
-const SCOPES: [&str; 5] = ["mesh.read", "mesh.observe", "mesh.operate", "mesh.admin", "mesh.peer"];
+const SCOPES: [&str; 6] = [
+    "mesh.read",
+    "mesh.observe",
+    "mesh.operate",
+    "mesh.admin",
+    "mesh.peer",
+    "mesh.join",
+];
 
 pub(super) fn node(_: &Node, _: &Entries<'_>, _: &mut Problems) {}
 
@@ -114,33 +121,36 @@ pub(super) fn auth(auth: &Auth, entries: &Entries<'_>, problems: &mut Problems) 
     }
 }
 
-/// A binding with `mesh.peer` is one of peers, each under its own name.
-fn peers_only(mesh: &str, binding: &AuthBinding) -> Result<(), String> {
-    let named = match binding.subject.as_str() {
+/// Returns true unless a binding grants `scope` to a principal other than `spiffe://<mesh>/<kind>/<id>`.
+fn grants_only_to(mesh: &str, binding: &AuthBinding, scope: &str, kind: &str) -> bool {
+    let id = principal(binding).strip_prefix(&format!("spiffe://{mesh}/{kind}/"));
+    let is_of_kind = id.is_some_and(|id| is_id(id) || (id == "*" && binding.subject.is_empty()));
+    is_of_kind || !binding.scopes.0.iter().any(|granted| granted == scope)
+}
+
+fn principal(binding: &AuthBinding) -> &str {
+    match binding.subject.as_str() {
         "" => &binding.spiffe,
         subject => subject,
-    };
-    let id = named.strip_prefix(&format!("spiffe://{mesh}/peer/"));
-    let is_peer = id.is_some_and(|id| is_id(id) || (id == "*" && binding.subject.is_empty()));
-    if is_peer || !binding.scopes.0.iter().any(|scope| scope == "mesh.peer") {
-        return Ok(());
     }
-    Err(format!(
-        "`scopes`: `mesh.peer` is for peers alone, and {named:?} is no peer of this mesh"
-    ))
 }
 
 /// What one section says of another: bindings are of names of this mesh. `bindings` are the places of theirs.
 pub(super) fn across(config: &Config, bindings: &[Place], problems: &mut Problems) {
     for (at, binding) in config.auth.binding.0.iter().enumerate() {
+        let place = bindings.get(at).unwrap_or(&Place::Nowhere);
         if let Err(why) = api_server::Binding::check_pattern(&config.mesh.id, &binding.spiffe) {
-            let place = bindings.get(at).unwrap_or(&Place::Nowhere);
             let help = format!("like \"spiffe://{}/client/*\"", config.mesh.id);
             problems.add(place, format!("`spiffe`: {:?} {why}", binding.spiffe), Some(help));
-        } else if let Err(why) = peers_only(&config.mesh.id, binding) {
-            let place = bindings.get(at).unwrap_or(&Place::Nowhere);
-            let help = format!("like \"spiffe://{}/peer/*\", without a subject", config.mesh.id);
-            problems.add(place, why, Some(help));
+            continue;
+        }
+        for (scope, kind) in [("mesh.peer", "peer"), ("mesh.join", "service")] {
+            if !grants_only_to(&config.mesh.id, binding, scope, kind) {
+                let named = principal(binding);
+                let why = format!("`scopes`: `{scope}` is for {kind}s alone, and {named:?} is no {kind} of this mesh");
+                let help = format!("like \"spiffe://{}/{kind}/*\", without a subject", config.mesh.id);
+                problems.add(place, why, Some(help));
+            }
         }
     }
 }

@@ -155,6 +155,10 @@ fn values_have_to_fit_each_other() {
             "`mesh.peer` is for peers alone",
         ),
         (
+            "[[auth.binding]]\nspiffe = \"spiffe://m/peer/*\"\nscopes = [\"mesh.join\"]\n",
+            "`mesh.join` is for services alone",
+        ),
+        (
             "[[auth.binding]]\nspiffe = \"spiffe://n/client/a\"\nscopes = [\"mesh.read\"]\n",
             "must begin with `spiffe://m/`",
         ),

@@ -36,13 +36,17 @@ pub fn write_all(layout: &Layout, plan: &Plan) -> Result<PathBuf, Failure> {
         for node in &region.nodes {
             write_node(layout, &plan.mesh, region, node, &follow)?;
         }
-        write_context(layout, &region.context, region.addresses())?;
+        write_context(layout, &region.context, "admin", region.addresses())?;
     }
     if let Some(witness) = &plan.witness {
         write_witness(layout, &plan.mesh, witness)?;
     }
     let context = layout.file("context.toml");
-    write_context(layout, &context, plan.regions.iter().flat_map(Region::addresses))?;
+    let addresses = || plan.regions.iter().flat_map(Region::addresses);
+    write_context(layout, &context, "admin", addresses())?;
+    if let Some(service) = &plan.service {
+        write_context(layout, &service.context, &service.name, addresses())?;
+    }
     Ok(context)
 }
 
@@ -98,14 +102,19 @@ fn write_witness(layout: &Layout, mesh: &str, witness: &Process) -> Result<(), F
     write(&witness.file("toml"), &text, Secrecy::Public)
 }
 
-/// Writes a context for the CLI, with full rights.
-fn write_context(layout: &Layout, path: &Path, addresses: impl Iterator<Item = String>) -> Result<(), Failure> {
+/// Writes a context that uses the token of this name.
+fn write_context(
+    layout: &Layout,
+    path: &Path,
+    token: &str,
+    addresses: impl Iterator<Item = String>,
+) -> Result<(), Failure> {
     let endpoints: Vec<_> = addresses.map(|address| quote(&format!("https://{address}"))).collect();
     let text = format!(
         "endpoints = [{}]\nca = {}\ntoken_file = {}\n",
         endpoints.join(", "),
         quote(&layout.file("ca.crt").to_string_lossy()),
-        quote(&credentials::token_file(layout, "admin").to_string_lossy()),
+        quote(&credentials::token_file(layout, token).to_string_lossy()),
     );
     write(path, &text, Secrecy::Public)
 }

@@ -81,7 +81,16 @@ pub fn issue(layout: &Layout, plan: &Plan) -> Result<Credentials, Failure> {
         secret(&token_file(layout, name), &signed).map_err(failed)?;
         tokens.insert(name, signed);
     }
+    if let Some(service) = &plan.service {
+        let signed = token::sign(&key_file, &Claims::of_service(mesh, &service.name, TOKEN_TTL)).map_err(failed)?;
+        secret(&token_file(layout, &service.name), &signed).map_err(failed)?;
+    }
     Ok(Credentials { ca_file, tokens })
+}
+
+/// Returns true if every development mesh has a token of this name.
+pub fn is_operator_token(name: &str) -> bool {
+    TOKENS.iter().any(|(taken, ..)| *taken == name)
 }
 
 /// Where a token is kept.

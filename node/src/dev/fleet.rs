@@ -16,7 +16,7 @@ use crate::printing::eprintln;
 use super::children;
 use super::layout::Layout;
 
-/// The program that plays them; it is built and shipped beside this one.
+/// The program that plays them; it is built beside this one, but not packaged.
 const PROGRAM: &str = "meshkit-fleet";
 
 /// How often it is looked at.
@@ -60,7 +60,11 @@ pub fn program() -> Result<PathBuf, Failure> {
     if path.is_file() {
         return Ok(path);
     }
-    let why = format!("--peers needs {}, which is not there: it plays them", path.display());
+    let why = format!(
+        "cannot simulate peers: {} is missing. Use --service with your own processes, or build it in a checkout with \
+         `cargo build --release --workspace`",
+        path.display()
+    );
     Err(Failure::new(Exit::Config, why))
 }
 

@@ -5,6 +5,8 @@
 //! <dir>/.starting            present until the mesh is ready; the next run then needs no --fresh
 //! <dir>/dev.json             everything a program needs to use the mesh, once it is ready
 //! <dir>/context.toml         the same for the mesh CLI
+//! <dir>/<service>.toml       a context with the service's join credential
+//! <dir>/dev.pid, dev.log     with --detach: the background process and its output
 //! <dir>/ca.crt, ca.key       the mesh's certificate authority
 //! <dir>/jwt.pub, jwt.key     the key tokens are signed with
 //! <dir>/tokens/<name>.jwt    tokens
@@ -84,6 +86,15 @@ impl Layout {
         drop(file);
         let lock = hold(&marker, &root)?;
         File::create(root.join(STARTING)).map_err(|error| failed("cannot be written", &error))?;
+        Ok(Self { root, _lock: lock })
+    }
+
+    /// Takes a directory into use that another process has prepared.
+    pub fn adopt(directory: &Path) -> Result<Self, Failure> {
+        let root = directory
+            .canonicalize()
+            .map_err(|error| Failure::new(Exit::Directory, format!("cannot use {}: {error}", directory.display())))?;
+        let lock = hold(&root.join(MARKER), &root)?;
         Ok(Self { root, _lock: lock })
     }
 

@@ -6,16 +6,19 @@
 //! is for trying what a mesh does when nodes die. With `--peers`, one more child plays data-plane
 //! peers that own and serve the shards of a namespace, and ready means that every shard is served.
 //! With `--regions`, ready also means that every passive cluster can take over.
+//! With `--service`, it means that the service's namespace is active and processes can join.
 
 mod api;
 mod children;
 mod configs;
 mod credentials;
+mod detach;
 mod fleet;
 mod layout;
 mod plan;
 mod ports;
 mod ready;
+mod service;
 mod summary;
 
 use std::path::PathBuf;
@@ -35,6 +38,7 @@ use children::Children;
 use fleet::Fleet;
 use layout::Layout;
 use plan::Plan;
+pub use service::Ownership;
 
 /// How long all nodes together may take to become ready.
 const READY_WITHIN: Duration = Duration::from_secs(45);
@@ -68,10 +72,22 @@ pub struct Options {
     #[arg(long, default_value_t = 7400, value_parser = ports::base)]
     pub base_port: u16,
     /// Play so many data-plane peers, in three zones: registered, with heartbeats, serving shards.
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=2_000))]
+    #[arg(long, group = "namespace", value_parser = clap::value_parser!(u32).range(1..=2_000))]
     pub peers: Option<u32>,
-    /// How many shards they serve, of the namespace `demo`.
-    #[arg(long, requires = "peers", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=65_536))]
+    /// Create a namespace of this name for your own processes to join, and the context NAME.toml with their credential.
+    #[arg(long, group = "namespace", conflicts_with = "load", value_name = "NAME", value_parser = service::parse_name)]
+    pub service: Option<String>,
+    /// The ownership policy of the service's namespace [default: exclusive]
+    #[arg(
+        long,
+        requires = "service",
+        conflicts_with = "peers",
+        value_name = "POLICY",
+        ignore_case = true
+    )]
+    pub ownership: Option<Ownership>,
+    /// Number of shards in the service's namespace, or in the namespace `demo` of --peers.
+    #[arg(long, requires = "namespace", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=65_536))]
     pub shards: u32,
     /// Make the peers report load in this pattern. Without it, a peer's load is its number of shards.
     #[arg(long, requires = "peers", value_name = "PATTERN", ignore_case = true)]
@@ -79,8 +95,14 @@ pub struct Options {
     /// Delete what an earlier development mesh left in the directory.
     #[arg(long)]
     pub fresh: bool,
+    /// Return once the mesh is ready, and leave it running. dev.pid in the directory has the process id that stops it.
+    #[arg(long)]
+    pub detach: bool,
+    /// Marks the background process of --detach, whose directory is already prepared.
+    #[arg(long, hide = true)]
+    pub detached: bool,
     /// The mesh's id.
-    #[arg(long, default_value = "dev", value_parser = mesh_id)]
+    #[arg(long, default_value = "dev", value_parser = parse_id)]
     pub mesh: String,
 }
 
@@ -100,7 +122,7 @@ impl Options {
     }
 }
 
-fn mesh_id(text: &str) -> Result<String, String> {
+fn parse_id(text: &str) -> Result<String, String> {
     if is_id(text) {
         Ok(text.to_owned())
     } else {
@@ -116,7 +138,13 @@ pub async fn run(options: &Options) -> Result<(), Failure> {
     let mut stop = crate::signals::Stop::listen()?;
     let spec = options.fleet();
     let program = spec.map(|_| fleet::program()).transpose()?;
-    let layout = Layout::prepare(&options.data_dir, options.fresh)?;
+    if options.detach {
+        return detach::start(options, &mut stop).await;
+    }
+    let layout = match options.detached {
+        true => Layout::adopt(&options.data_dir)?,
+        false => Layout::prepare(&options.data_dir, options.fresh)?,
+    };
     let plan = Plan::new(options, &layout)?;
     let credentials = credentials::issue(&layout, &plan)?;
     let context = configs::write_all(&layout, &plan)?;
@@ -163,11 +191,15 @@ pub async fn run(options: &Options) -> Result<(), Failure> {
         credentials: &credentials,
         fleet: spec,
     };
-    layout.mark_ready()?;
-    told.write(&layout)?;
-    told.print();
+    told.announce(&layout, options.detached)?;
+    supervise(children, fleet, stop.asked()).await;
+    // A stale id could name another process later. The file exists only after --detach.
+    drop(std::fs::remove_file(layout.file(detach::PID_FILE)));
+    Ok(())
+}
 
-    let asked = stop.asked();
+/// Reports children that end until `asked` resolves, then stops the others.
+async fn supervise(mut children: Children, mut fleet: Option<Fleet>, asked: impl Future<Output = ()>) {
     match &mut fleet {
         Some(fleet) => {
             children.watch_until(fleet.watch_until(asked)).await;
@@ -177,5 +209,4 @@ pub async fn run(options: &Options) -> Result<(), Failure> {
     }
     eprintln!("Stopping the nodes");
     children.stop().await;
-    Ok(())
 }

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use super::layout::Layout;
 use super::ports::Ports;
+use super::service::{Ownership, Service};
 use super::{Fencing, Options};
 use crate::certs::identity::Identity;
 use crate::exit::{Exit, Failure};
@@ -21,6 +22,7 @@ pub struct Plan {
     pub regions: Vec<Region>,
     /// Present under lease fencing.
     pub witness: Option<Process>,
+    pub service: Option<Service>,
 }
 
 /// One cluster.
@@ -67,7 +69,18 @@ impl Plan {
                 directory: layout.file("witness"),
             }),
         };
-        Ok(Self { mesh, regions, witness })
+        let service = options.service.as_ref().map(|name| Service {
+            name: name.clone(),
+            context: layout.file(&format!("{name}.toml")),
+            shards: options.shards,
+            ownership: options.ownership.unwrap_or(Ownership::Exclusive),
+        });
+        Ok(Self {
+            mesh,
+            regions,
+            witness,
+            service,
+        })
     }
 
     /// Returns all nodes, then the witness.

@@ -11,7 +11,7 @@ use super::plan::{Plan, Process, Region};
 
 const ASK_EVERY: Duration = Duration::from_millis(100);
 
-const REASON: &str = "set up the development mesh";
+pub const REASON: &str = "set up the development mesh";
 
 /// Describes the regions, and waits until all processes are ready, every passive can take over, and any lease is in force.
 ///
@@ -35,6 +35,9 @@ pub async fn all(plan: &Plan, api: &Api, deadline: Instant) -> Result<(), String
     for process in plan.processes() {
         retry(process, deadline, || api.get(process.port, "/readyz")).await?;
     }
+    if let Some(service) = &plan.service {
+        service.create(api, first, deadline).await?;
+    }
     for node in plan
         .processes()
         .filter(|process| is_replicated && !process.is_witness())
@@ -45,7 +48,8 @@ pub async fn all(plan: &Plan, api: &Api, deadline: Instant) -> Result<(), String
     Ok(())
 }
 
-async fn retry<T, F: Future<Output = Result<T, String>>>(
+/// Repeats a call to `process` until it succeeds or the deadline has passed.
+pub async fn retry<T, F: Future<Output = Result<T, String>>>(
     process: &Process,
     deadline: Instant,
     attempt: impl Fn() -> F,

@@ -11,9 +11,11 @@ use crate::printing::println;
 use super::children::Children;
 use super::configs::write;
 use super::credentials::Credentials;
+use super::detach;
 use super::fleet;
 use super::layout::Layout;
 use super::plan::{self, Plan, Process, Region};
+use super::service::Service;
 
 /// `dev.json`.
 #[derive(Serialize)]
@@ -25,6 +27,8 @@ struct File<'s> {
     clusters: Vec<FileCluster<'s>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     witness: Option<FileWitness>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    service: Option<&'s Service>,
 }
 
 #[derive(Serialize)]
@@ -75,8 +79,26 @@ pub struct Summary<'s> {
 }
 
 impl Summary<'_> {
+    /// Announces the mesh to programs and to the user.
+    pub fn announce(&self, layout: &Layout, is_detached: bool) -> Result<(), Failure> {
+        layout.mark_ready()?;
+        self.write(layout)?;
+        if is_detached {
+            self.print("Next");
+            let file = layout.file(detach::PID_FILE);
+            println!(
+                "\nThe mesh runs in the background. Stop it with: kill $(cat {})",
+                shell_word(&file)
+            );
+            return write(&file, &format!("{}\n", std::process::id()), Secrecy::Public);
+        }
+        self.print("In another terminal");
+        println!("\nCtrl-C here stops everything.");
+        Ok(())
+    }
+
     /// Writes `dev.json`, whole or not at all. It holds tokens: only its owner can read it.
-    pub fn write(&self, layout: &Layout) -> Result<(), Failure> {
+    fn write(&self, layout: &Layout) -> Result<(), Failure> {
         let program = plan::program()?.display().to_string();
         let describe = |process: &Process| FileProcess {
             pid: self.children.pid(process),
@@ -108,6 +130,7 @@ impl Summary<'_> {
                 address: witness.address(),
                 process: describe(witness),
             }),
+            service: self.plan.service.as_ref(),
         };
         let text = serde_json::to_string_pretty(&file)
             .map_err(|error| Failure::new(Exit::Failed, format!("dev.json: {error}")))?;
@@ -115,8 +138,13 @@ impl Summary<'_> {
     }
 
     /// Says what runs and what to do next.
-    pub fn print(&self) {
-        let Plan { mesh, regions, witness } = self.plan;
+    fn print(&self, heading: &str) {
+        let Plan {
+            mesh,
+            regions,
+            witness,
+            service,
+        } = self.plan;
         let Some(first) = regions.first() else { return };
         let (nodes, cluster) = (first.nodes.len(), &first.cluster);
         match regions.len() {
@@ -143,14 +171,24 @@ impl Summary<'_> {
             let load = load.map_or_else(String::new, |pattern| format!(", under {pattern} load"));
             println!("  {peers} simulated peers serve the {shards} shards of namespace {namespace}{load}");
         }
-        println!("\nIn another terminal:\n");
-        println!("  export MESH_CONTEXT={}", self.context.display());
+        match service {
+            Some(service) => {
+                print_joining(service, heading);
+                println!("\nAs the operator:\n");
+            }
+            None => println!("\n{heading}:\n"),
+        }
+        println!("  export MESH_CONTEXT={}", shell_word(self.context));
         println!("  mesh status");
+        if let Some(Service { name, .. }) = service {
+            println!("  mesh peers list");
+            println!("  mesh namespaces get {name}");
+        }
         match regions.get(1) {
             Some(second) => self.print_failover(first, second),
+            None if service.is_some() => {}
             None => self.print_first_steps(first),
         }
-        println!("\nCtrl-C here stops everything.");
     }
 
     fn print_failover(&self, active: &Region, passive: &Region) {
@@ -186,5 +224,26 @@ impl Summary<'_> {
         }
         println!("  mesh audit list");
         println!("  kill -9 {last}     # any one node may die; nothing that was acknowledged is lost");
+    }
+}
+
+/// Prints commands that need only `mesh` and the Python package.
+fn print_joining(service: &Service, heading: &str) {
+    let Service {
+        name, context, shards, ..
+    } = service;
+    println!("  service {name} has {shards} shards, which get owners as processes join");
+    println!("\n{heading}, start your processes or this minimal one:\n");
+    println!("  export MESH_CONTEXT={}", shell_word(context));
+    println!(r#"  python3 -c 'import meshkit; meshkit.Member.join("{name}", endpoint="127.0.0.1:9001").wait()' &"#);
+    println!("  mesh shards locate {name} customer-17");
+}
+
+/// Returns a path as one word of a shell command.
+fn shell_word(path: &Path) -> String {
+    let text = path.display().to_string();
+    match text.chars().all(|c| c.is_alphanumeric() || "/._-".contains(c)) {
+        true => text,
+        false => format!("'{}'", text.replace('\'', r"'\''")),
     }
 }

@@ -64,7 +64,7 @@ impl NodeVerifier {
                 ));
             }
             Some(found @ (Identity::Node { .. } | Identity::Witness { .. })) => found,
-            Some(Identity::Client { .. } | Identity::Peer { .. }) | None => {
+            Some(Identity::Client { .. } | Identity::Peer { .. } | Identity::Service { .. }) | None => {
                 return Err("its certificate names neither a node nor a witness. Check the address".to_owned());
             }
         };

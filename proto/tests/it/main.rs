@@ -33,6 +33,7 @@ fn every_method_is_annotated() {
         "ClusterDescriptorService",
         "ClusterService",
         "ConfigService",
+        "JoinService",
         "NamespaceService",
         "NodeService",
         "OperationService",
@@ -275,4 +276,20 @@ fn mesh_mutations_take_the_same_options() {
             );
         }
     }
+}
+
+#[test]
+fn debug_output_omits_the_join_nonce_and_secret() {
+    let request = proto::v1::JoinPeerRequest {
+        service: "orders".into(),
+        nonce: vec![171; 32],
+        ..Default::default()
+    };
+    let response = proto::v1::JoinPeerResponse {
+        peer: None,
+        secret: "mkp_hidden".into(),
+    };
+    let shown = format!("{request:?} {response:?}");
+    assert!(shown.contains("orders"), "{shown}");
+    assert!(!shown.contains("171") && !shown.contains("mkp_"), "{shown}");
 }

@@ -18,6 +18,7 @@ mod expire_drain;
 mod finalize_upgrade;
 mod hold_shards;
 mod init_mesh;
+mod joining;
 mod move_shards;
 mod namespaces;
 mod observe_peers;
@@ -58,6 +59,7 @@ pub use self::{
     finalize_upgrade::FinalizeUpgrade,
     hold_shards::{Hold, HoldShard},
     init_mesh::{FEATURE_LEVEL, InitMesh},
+    joining::{CreateServiceNamespace, FenceShards, ForgetPeers, JoinPeer, LeavePeer},
     move_shards::{BeginMoves, EndMoveStep, MOVES_BATCH_MAX, MoveShard, StepEnd},
     namespaces::{CreateNamespace, DeleteNamespace, SetNamespacePolicy},
     observe_peers::{OBSERVED_MAX, ObservePeers},
@@ -92,7 +94,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     ClusterId, Effects, NamespaceId, OperationId, PeerId, Record, Rejection, Rule, View, check,
-    plan::{drain, shards::somebody_takes},
+    plan::{drain, holders::Holders, shards::somebody_takes},
     record::{Cluster, Health, Namespace, Operation, OperationKind, OperationState, Peer, PeerStatus, Shard, ShardId},
 };
 
@@ -224,12 +226,12 @@ fn shards_have_a_place(view: &View<'_>, going: &PeerId) -> Result<(), Rejection>
 
 /// How the other peers are that a namespace selects, where none of them takes shards, in words.
 fn others(view: &View<'_>, going: &PeerId, namespace: &NamespaceId) -> String {
-    let Some(selector) = view.mesh.selector(namespace) else {
+    let Some(holders) = Holders::of(view.mesh, namespace) else {
         return String::new();
     };
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
     for peer in view.mesh.peers_after(None) {
-        if peer.id != *going && selector.matches(&peer.spec.labels) {
+        if peer.id != *going && holders.include(peer) {
             let word = match (peer.status, peer.health) {
                 (_, Health::Suspect | Health::Dead) => peer.health.word(),
                 (PeerStatus::Active, Health::Unknown) => "never heard",

@@ -13,8 +13,9 @@ use super::{peer, plans::settle_move, room, shard, with_progress};
 use crate::{
     Effects, Event, Handler, OperationId, PeerId, Record, Rejection, Revision, Rule, View, check,
     plan::{
+        holders::Holders,
         room::Running,
-        shards::{Standing, is_heard, standing},
+        shards::{Standing, is_first_placement, is_heard, standing},
     },
     record::{
         Cause, FencingToken, HandOff, Health, Kind, Move, MoveStep, Peer, PeerStatus, Shard, ShardId, ShardStatus,
@@ -174,7 +175,9 @@ impl Handler for BeginMoves {
             };
             let movable = before.status == ShardStatus::Active && before.owner.as_ref() != Some(to);
             if movable && cannot_hold(view, before, target).is_none() && running.admits(view.mesh, before, to) {
-                running.add(before, to);
+                if !is_first_placement(view.mesh, before, to) {
+                    running.add(before, to);
+                }
                 effects = effects.and(begin(view, before, to, *cause, self.operation.as_ref()));
             }
         }
@@ -335,7 +338,8 @@ pub(super) fn begin(
 ) -> Effects {
     let namespace = view.mesh.namespace(&before.id.namespace);
     let hand_off = namespace.map_or(HandOff::Exclusive, |namespace| namespace.spec.policy.hand_off);
-    let step = match (is_there(view, to), waits_for_source(view, before, hand_off)) {
+    let prepares = is_there(view, to) && !is_first_placement(view.mesh, before, to);
+    let step = match (prepares, waits_for_source(view, before, hand_off)) {
         (true, _) => Some(MoveStep::Preparing),
         (false, true) => Some(MoveStep::Stopping),
         (false, false) => None,
@@ -393,12 +397,8 @@ fn show_silent(view: &View<'_>, shard: &Shard, target: &Peer) {
     if view.checks.is_none() || is_heard(target) {
         return;
     }
-    let selector = view.mesh.selector(&shard.id.namespace);
-    let selected = |peer: &Peer| {
-        selector
-            .as_ref()
-            .is_some_and(|selector| selector.matches(&peer.spec.labels))
-    };
+    let holders = Holders::of(view.mesh, &shard.id.namespace);
+    let selected = |peer: &Peer| holders.as_ref().is_some_and(|holders| holders.include(peer));
     let heard = view
         .mesh
         .peers_after(None)
@@ -418,10 +418,14 @@ fn show_silent(view: &View<'_>, shard: &Shard, target: &Peer) {
 fn cannot_hold(view: &View<'_>, shard: &Shard, target: &Peer) -> Option<&'static str> {
     if standing(target) != Standing::Takes {
         return Some(match target.status {
+            PeerStatus::Active if target.is_starting() => "not alive yet",
             PeerStatus::Active => target.health.word(),
             PeerStatus::Cordoned | PeerStatus::Draining | PeerStatus::Drained => target.status.word(),
         });
     }
-    let selector = view.mesh.selector(&shard.id.namespace)?;
-    (!selector.matches(&target.spec.labels)).then_some("not selected by the namespace")
+    if !view.mesh.namespace(&shard.id.namespace)?.admits(target) {
+        return Some("not a peer of the namespace's service");
+    }
+    let holders = Holders::of(view.mesh, &shard.id.namespace)?;
+    (!holders.include(target)).then_some("not selected by the namespace")
 }

@@ -4,11 +4,11 @@ use serde::{Deserialize, Serialize};
 
 use super::{check_operations_limit, drain_peer::make_room, namespace, room};
 use crate::{
-    Effects, Event, Handler, NamespaceId, OperationId, Record, Rejection, Rule, View, check,
+    Effects, Event, Handler, NamespaceId, OperationId, Record, Rejection, Rule, ServiceId, View, check,
     rebalance::policy::check_namespace,
     record::{
         Kind, Meta, Namespace, NamespacePhase, NamespacePolicy, NamespaceSpec, Operation, OperationKind,
-        OperationState, Phase, RebalancePolicy, ShardStatus, Step, Terms,
+        OperationState, Ownership, Phase, RebalancePolicy, ShardStatus, Step, Terms,
     },
 };
 
@@ -64,13 +64,19 @@ impl Handler for CreateNamespace {
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
         view.check_form(check::FORM, self.spec.check(view.mesh.feature_level()))?;
-        self.create(view, RebalancePolicy::default())
+        self.create(view, RebalancePolicy::default(), None, Ownership::Exclusive)
     }
 }
 
 impl CreateNamespace {
     /// Makes the namespace. The caller has checked the form of its fields.
-    pub(super) fn create(&self, view: &View<'_>, rebalance: RebalancePolicy) -> Result<Effects, Rejection> {
+    pub(super) fn create(
+        &self,
+        view: &View<'_>,
+        rebalance: RebalancePolicy,
+        service: Option<ServiceId>,
+        ownership: Ownership,
+    ) -> Result<Effects, Rejection> {
         let taken = view.mesh.namespace(&self.id).map(|there| Rejection::AlreadyExists {
             kind: "namespace".to_owned(),
             id: self.id.to_string(),
@@ -101,6 +107,8 @@ impl CreateNamespace {
             ticket: view.origin.ticket.clone(),
             meta: Meta::default(),
             rebalance,
+            service,
+            ownership,
         };
         Ok(effects
             .put(Record::Namespace(namespace.into()))

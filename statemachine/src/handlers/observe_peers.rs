@@ -41,6 +41,9 @@ impl Handler for ObservePeers {
             let Some(before) = view.mesh.peer(id).filter(|peer| peer.health == *from && from != to) else {
                 continue;
             };
+            if *to == Health::Alive && before.joined.as_ref().is_some_and(|joined| !joined.may_serve()) {
+                continue;
+            }
             let after = Peer {
                 health: *to,
                 health_since_ms: view.stamp.mesh_time_ms,

@@ -55,7 +55,11 @@ impl Handler for PlaceCopies {
             let namespace = view.mesh.namespace(&id.namespace);
             let few = namespace.is_some_and(|namespace| copies.len() <= namespace.spec.replicas as usize);
             let may_hold = |peer: &PeerId| {
-                let standing = view.mesh.peer(peer).map(standing);
+                let admitted = view
+                    .mesh
+                    .peer(peer)
+                    .filter(|peer| namespace.is_some_and(|namespace| namespace.admits(peer)));
+                let standing = admitted.map(standing);
                 standing == Some(Standing::Takes)
                     || (standing == Some(Standing::Keeps) && before.replicas.contains(peer))
             };

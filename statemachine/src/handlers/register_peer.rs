@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Effects, Event, Handler, PeerId, Record, Rejection, Rule, View, check,
-    record::{Health, Kind, Meta, Peer, PeerSpec, PeerStatus},
+    record::{Kind, Peer, PeerSpec},
 };
 
 /// Adds a peer. An id that is taken is refused.
@@ -39,17 +39,7 @@ impl Handler for RegisterPeer {
         view.check_form(check::RECORD_ABSENT, taken.map_or(Ok(()), Err))?;
         let (measured, limit) = (view.mesh.peer_count(), view.mesh.settings().peers_max);
         super::room(view, check::PEERS_BELOW_LIMIT, "peers", measured, limit)?;
-        let peer = Peer {
-            id: self.id.clone(),
-            spec: self.spec.clone(),
-            status: PeerStatus::Active,
-            status_reason: String::new(),
-            status_before_drain: None,
-            health: Health::Unknown,
-            health_since_ms: 0,
-            operation: None,
-            meta: Meta::default(),
-        };
+        let peer = Peer::new(self.id.clone(), self.spec.clone());
         Ok(Effects::default()
             .put(Record::Peer(peer.into()))
             .event(Event::PeerRegistered(self.id.clone())))

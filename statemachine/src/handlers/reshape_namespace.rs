@@ -120,7 +120,7 @@ impl Handler for ReshapeNamespace {
                 namespace: self.id.clone(),
             }
         })?;
-        self.fits(view)?;
+        self.fits(view, before)?;
         let moved = moved(view.mesh, before, &self.target);
         let measured = moved.avoidable_permille(shards);
         let limit = self.moved_permille_max.unwrap_or(before.spec.policy.moved_permille_max);
@@ -159,15 +159,17 @@ impl Handler for ReshapeNamespace {
 
 impl ReshapeNamespace {
     /// That every peer that shards are moved to takes shards now.
-    fn fits(&self, view: &View<'_>) -> Result<(), Rejection> {
+    fn fits(&self, view: &View<'_>, namespace: &Namespace) -> Result<(), Rejection> {
         let moving = view.mesh.shards_of(&self.id).filter_map(|shard| {
             let to = self.target.owner(shard.id.index)?;
             (shard.owner.as_ref() != Some(to)).then_some(to)
         });
-        let unfit = moving
-            .collect::<BTreeSet<_>>()
-            .into_iter()
-            .find(|to| !view.mesh.peer(to).is_some_and(|peer| standing(peer) == Standing::Takes));
+        let unfit = moving.collect::<BTreeSet<_>>().into_iter().find(|to| {
+            !view
+                .mesh
+                .peer(to)
+                .is_some_and(|peer| standing(peer) == Standing::Takes && namespace.admits(peer))
+        });
         let refused = unfit.map(|peer| Rejection::TargetUnfit {
             peer: peer.clone(),
             why: "not given shards now: plan again".to_owned(),

@@ -54,7 +54,7 @@ impl ShapeNamespace {
         let takes = |peer: &PeerId| {
             view.mesh
                 .peer(peer)
-                .is_some_and(|peer| standing(peer) == Standing::Takes)
+                .is_some_and(|peer| standing(peer) == Standing::Takes && namespace.admits(peer))
         };
         self.placements.iter().all(|placement| {
             let mut all: Vec<&PeerId> = placement.owner.iter().chain(&placement.replicas).collect();

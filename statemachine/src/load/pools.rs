@@ -4,21 +4,20 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
     MeshState, NamespaceId,
+    plan::holders::{Holders, HoldersKey},
     presence::Known,
-    record::{Health, NamespaceSpec, Peer, StrategyKind},
-    selector::Selector,
+    record::{Health, Namespace, NamespaceSpec, Peer, StrategyKind},
 };
 
 /// Returns the peers that may own a namespace's shards, whatever their health, as indexes into all peers in order of id.
 ///
 /// These are the peers that the namespace selects. If one in its preferred region can keep shards, only that region counts.
 #[must_use]
-pub fn eligible_owners(mesh: &MeshState, spec: &NamespaceSpec) -> Vec<usize> {
-    let Ok(selector) = Selector::parse(&spec.peers, mesh.feature_level()) else {
-        return Vec::new();
-    };
+pub fn eligible_owners(mesh: &MeshState, namespace: &Namespace) -> Vec<usize> {
+    let spec = &namespace.spec;
+    let holders = Holders::new(mesh, namespace, spec);
     let peers = mesh.peers_after(None).map(|peer| &**peer).enumerate();
-    let mut selected: Vec<(usize, &Peer)> = peers.filter(|(_, peer)| selector.matches(&peer.spec.labels)).collect();
+    let mut selected: Vec<(usize, &Peer)> = peers.filter(|(_, peer)| holders.include(peer)).collect();
     if let Some(region) = preferred_region(spec) {
         let stays = |peer: &Peer| peer.health != Health::Dead && !Known::of(peer).going;
         if selected
@@ -52,8 +51,8 @@ impl Pools {
         let mut first_owners = Vec::new();
         for namespace in mesh.namespaces_after(None) {
             let spec = &namespace.spec;
-            let known = by_selector.entry((&spec.peers, preferred_region(spec)));
-            let first = known.or_insert_with(|| unite(&mut parents, &eligible_owners(mesh, spec)));
+            let known = by_selector.entry((HoldersKey::of(mesh, namespace), preferred_region(spec)));
+            let first = known.or_insert_with(|| unite(&mut parents, &eligible_owners(mesh, namespace)));
             first_owners.extend(first.map(|peer| (&namespace.id, peer)));
         }
         let mut by_root: BTreeMap<usize, Vec<usize>> = BTreeMap::new();

@@ -26,7 +26,7 @@ pub(super) fn heaviest_first(shards: &mut [&Shard], loads: &Loads) {
 #[must_use]
 pub fn first_layout(mesh: &MeshState, namespace: &Namespace, loads: &Loads) -> Layout {
     let spec = &namespace.spec;
-    let all = Members::of(mesh, spec).keeping(&about_to_drain(mesh));
+    let all = Members::of(mesh, namespace).keeping(&about_to_drain(mesh));
     let ready = ready(all.clone(), loads);
     let has_room = |peer: &PeerId| loads.peer(peer).is_none_or(|peer| !peer.overloaded);
     let with_room = ready.clone().taking_only(has_room);

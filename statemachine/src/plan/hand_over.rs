@@ -4,7 +4,10 @@
 
 use std::collections::BTreeSet;
 
-use super::shards::{Members, about_to_drain};
+use super::{
+    holders::HoldersKey,
+    shards::{Members, about_to_drain},
+};
 use crate::{
     MeshState, PeerId,
     load::{Exclusion, Loads, preferred_region},
@@ -52,9 +55,9 @@ pub fn is_stuck(
             return true;
         };
         let spec = &namespace.spec;
-        let is_untried =
-            namespace.phase != NamespacePhase::Deleting && tried.insert((&spec.peers, preferred_region(spec)));
-        if is_untried && Members::of(mesh, spec).taking_only(takes).possible_owners(spec) > 0 {
+        let is_untried = namespace.phase != NamespacePhase::Deleting
+            && tried.insert((HoldersKey::of(mesh, namespace), preferred_region(spec)));
+        if is_untried && Members::of(mesh, namespace).taking_only(takes).possible_owners(spec) > 0 {
             return false;
         }
         after = Some(ShardId {

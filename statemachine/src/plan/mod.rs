@@ -6,6 +6,7 @@ pub mod by_load;
 pub mod drain;
 pub mod drain_peers;
 pub mod hand_over;
+pub(crate) mod holders;
 pub mod reconcile;
 pub mod reshape;
 pub mod retention;

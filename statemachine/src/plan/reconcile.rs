@@ -10,18 +10,21 @@ use super::{
     avoid::Avoid,
     by_load::{heaviest_first, ready},
     hand_over::is_handing_over,
+    holders::HoldersKey,
     room::{Begin, Running},
-    shards::{Members, Purpose, Standing, about_to_drain, is_served, keeps, layout, standing},
+    shards::{Members, Purpose, Standing, about_to_drain, is_first_placement, is_served, keeps, layout, standing},
     targets::{Projection, Readiness, Targets},
 };
 use crate::{
     BeginMoves, EndMoveStep, MeshState, OperationId, PeerId, StepEnd,
     load::Loads,
-    record::{Cause, Move, MoveStep, Namespace, NamespacePhase, Shard, ShardId, ShardStatus},
+    record::{Cause, Move, MoveStep, Namespace, NamespacePhase, Peer, Shard, ShardId, ShardStatus},
 };
 
 /// The most of each kind that one round does.
 pub const ROUND_MAX: usize = 500;
+/// The longest time that shards without an owner wait for starting peers. Otherwise the fastest peer would get all.
+const START_UP_MS: u64 = 2_000;
 
 /// What is to be done next.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
@@ -101,7 +104,7 @@ pub fn round(mesh: &MeshState, now_ms: u64, avoid: &Avoid, loads: &Loads) -> Rou
     }
     let leaving = about_to_drain(mesh);
     let mut projection = Projection::new(mesh, loads);
-    let mut previous: Option<(&str, Takers)> = None;
+    let mut previous: Option<(HoldersKey<'_>, Takers)> = None;
     let mut turn = Turn {
         running: Running::now(mesh),
         slow: slow(mesh, now_ms),
@@ -122,13 +125,16 @@ pub fn round(mesh: &MeshState, now_ms: u64, avoid: &Avoid, loads: &Loads) -> Rou
         }) else {
             continue;
         };
-        let selector = namespace.spec.peers.as_str();
-        previous.take_if(|(other, _)| *other != selector);
+        let key = HoldersKey::of(mesh, namespace);
+        previous.take_if(|(other, _)| *other != key);
         let (_, takers) = previous.get_or_insert_with(|| {
-            let members = Members::of(mesh, &namespace.spec).keeping(&leaving);
-            (selector, Takers::new(members, &avoided, loads))
+            let members = Members::of(mesh, namespace).keeping(&leaving);
+            (key, Takers::new(members, &avoided, loads))
         });
         let mut shards: Vec<&Shard> = homeless.iter().filter_map(|id| mesh.shard(id)).collect();
+        if mesh.joined_count(namespace.service_name()) > 0 && is_starting_up(mesh, &takers.all, now_ms) {
+            round.waiting += shards.extract_if(.., |shard| shard.owner.is_none()).count() as u64;
+        }
         heaviest_first(&mut shards, loads);
         turn.over = false;
         place(mesh, namespace, takers, &shards, &mut projection, &mut turn, &mut round);
@@ -136,7 +142,14 @@ pub fn round(mesh: &MeshState, now_ms: u64, avoid: &Avoid, loads: &Loads) -> Rou
     round
 }
 
-/// The members of a namespace. Consecutive namespaces with one selector share them.
+/// Returns true if a service's first peers have just come alive, and more are starting.
+fn is_starting_up(mesh: &MeshState, members: &Members, now_ms: u64) -> bool {
+    let peers = || members.ids.iter().filter_map(|id| mesh.peer(id));
+    peers().all(|peer| peer.is_starting() || now_ms.saturating_sub(peer.health_since_ms) < START_UP_MS)
+        && peers().any(Peer::is_starting)
+}
+
+/// The members of a namespace. Consecutive namespaces with the same holders share them.
 struct Takers {
     /// Busy and unfit members take shards here.
     all: Members,
@@ -333,6 +346,12 @@ fn own(mesh: &MeshState, shard: &Shard, to: &PeerId, turn: &mut Turn<'_>, round:
     if round.begin.len() >= ROUND_MAX || !turn.running.admits(mesh, shard, to) {
         turn.over |= !turn.waits_for_slow(mesh, shard, Some(to));
         round.waiting += 1;
+        return;
+    }
+    if is_first_placement(mesh, shard, to) {
+        round
+            .begin
+            .push((shard.id.clone(), shard.epoch, to.clone(), Cause::Placed));
         return;
     }
     let cause = if is_served(mesh, shard) {

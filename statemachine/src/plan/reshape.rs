@@ -23,7 +23,7 @@ pub fn target(
     loads: &Loads,
     wanted: &dyn Fn() -> bool,
 ) -> Option<Target> {
-    let members = Members::of(mesh, spec);
+    let members = Members::under(mesh, namespace, spec);
     let mut projection = Projection::new(mesh, loads);
     let placed = next_layout(
         wanted,
@@ -146,7 +146,7 @@ pub fn rest(mesh: &MeshState, namespace: &Namespace, target: &Target) -> Rest {
 /// that wait for another owner are left out: the layout would make one of their copies the owner, and take it away.
 #[must_use]
 pub fn copies(mesh: &MeshState, namespace: &Namespace, loads: &Loads) -> Vec<(ShardId, u64, Vec<PeerId>)> {
-    let members = ready(Members::of(mesh, &namespace.spec), loads);
+    let members = ready(Members::of(mesh, namespace), loads);
     let placed: Layout = layout(mesh, &namespace.id, &namespace.spec, members, Purpose::Repair);
     let mut changed = Vec::new();
     for shard in mesh.shards_of(&namespace.id) {

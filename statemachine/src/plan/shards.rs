@@ -2,12 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use super::drain_peers;
+use super::{drain_peers, holders::Holders};
 use crate::{
     MeshState, NamespaceId, PeerId,
     load::preferred_region,
-    record::{Health, NamespaceSpec, Peer, PeerStatus, SelectedState, Shard, ShardStatus, StrategyKind},
-    selector::Selector,
+    record::{Health, Namespace, NamespaceSpec, Peer, PeerStatus, SelectedState, Shard, ShardStatus, StrategyKind},
     strategy::{self, Locality, Map, Member, Pinned, Rendezvous, Ring},
 };
 
@@ -22,14 +21,14 @@ pub struct Members {
 
 impl Members {
     /// Those of a namespace, in order of id: who may be given shards, and who may keep what it has.
-    pub fn of(mesh: &MeshState, spec: &NamespaceSpec) -> Self {
-        // A selector that was checked when it was written; one that is none selects nobody.
-        let selector = Selector::parse(&spec.peers, mesh.feature_level()).ok();
-        let selects = |peer: &&Peer| {
-            selector
-                .as_ref()
-                .is_some_and(|selector| selector.matches(&peer.spec.labels))
-        };
+    pub fn of(mesh: &MeshState, namespace: &Namespace) -> Self {
+        Self::under(mesh, namespace, &namespace.spec)
+    }
+
+    /// Returns the members that a namespace would have under `spec`.
+    pub(super) fn under(mesh: &MeshState, namespace: &Namespace, spec: &NamespaceSpec) -> Self {
+        let holders = Holders::new(mesh, namespace, spec);
+        let selects = |peer: &&Peer| holders.include(peer);
         let peers: Vec<&Peer> = mesh.peers_after(None).map(|peer| &**peer).filter(selects).collect();
         let heard = peers.iter().any(|peer| is_heard(peer));
         Self::selected(peers.into_iter(), heard)
@@ -130,6 +129,7 @@ pub fn standing(peer: &Peer) -> Standing {
     match (peer.status, peer.health) {
         (PeerStatus::Draining | PeerStatus::Drained, _) | (_, Health::Dead) => Standing::Loses,
         (PeerStatus::Cordoned, _) | (_, Health::Suspect) => Standing::Keeps,
+        (PeerStatus::Active, _) if peer.is_starting() => Standing::Keeps,
         // A peer that was never heard of takes shards as well, by hand and where no other was: see `Members::selected`.
         (PeerStatus::Active, Health::Unknown | Health::Alive) => Standing::Takes,
     }
@@ -141,10 +141,15 @@ pub fn keeps(mesh: &MeshState, peer: &PeerId) -> bool {
     mesh.peer(peer).is_some_and(|peer| standing(peer) != Standing::Loses)
 }
 
-/// Returns true if a shard has an owner that is not dead.
+/// Returns true if a shard has an owner that is neither dead nor starting.
 pub(super) fn is_served(mesh: &MeshState, shard: &Shard) -> bool {
     let owner = shard.owner.as_ref().and_then(|owner| mesh.peer(owner));
-    owner.is_some_and(|owner| owner.health != Health::Dead)
+    owner.is_some_and(|owner| owner.health != Health::Dead && !owner.is_starting())
+}
+
+/// Returns true if a joined peer would be the shard's first owner. Nothing is handed over, so no move is needed.
+pub(crate) fn is_first_placement(mesh: &MeshState, shard: &Shard, to: &PeerId) -> bool {
+    shard.owner.is_none() && mesh.peer(to).is_some_and(|peer| peer.joined.is_some())
 }
 
 /// Whether a peer was ever heard.
@@ -159,12 +164,12 @@ pub fn is_heard(peer: &Peer) -> bool {
 /// Whether another peer is given a namespace's shards now, and not only to keep what it has: see [`Members::selected`].
 #[must_use]
 pub fn somebody_takes(mesh: &MeshState, namespace: &NamespaceId, but: &PeerId, leaving: &BTreeSet<&PeerId>) -> bool {
-    let Some(selector) = mesh.selector(namespace) else {
+    let Some(holders) = Holders::of(mesh, namespace) else {
         return false;
     };
     let (mut heard, mut unheard_take) = (false, false);
     for peer in mesh.peers_after(None).map(|peer| &**peer) {
-        if !selector.matches(&peer.spec.labels) {
+        if !holders.include(peer) {
             continue;
         }
         let takes = peer.id != *but && standing(peer) == Standing::Takes && !leaving.contains(&peer.id);

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
 use super::{
     by_load::next_layout,
+    holders::Holders,
     shards::{Layout, Members, Purpose, Standing, is_heard, standing},
     targets::Projection,
 };
@@ -14,7 +15,6 @@ use crate::{
         Attributes, Health, Meta, Namespace, NamespaceSpec, Peer, PeerSpec, PeerStatus, ShardStatus, StrategyKind,
         WEIGHT_DEFAULT,
     },
-    selector::Selector,
 };
 
 /// A peer as it would be.
@@ -167,15 +167,15 @@ impl<'a> Stage<'a> {
             ..namespace.spec.clone()
         };
         spec.check(mesh.feature_level())?;
-        let selector = Selector::parse(&spec.peers, mesh.feature_level())?;
+        let holders = Holders::new(mesh, namespace, &spec);
         // Those that go count as well: a drain leaves them registered.
         let heard = mesh
             .peers_after(None)
-            .any(|peer| is_heard(peer) && selector.matches(&peer.spec.labels));
+            .any(|peer| is_heard(peer) && holders.include(peer));
         // Nobody knows what labels a peer that is not there yet will have: it is meant to be selected, and to be heard.
         let nodes = scenario.nodes.iter().map(|node| &node.id);
         let newcomers: BTreeSet<&PeerId> = nodes.filter(|id| mesh.peer(id).is_none()).collect();
-        let selected = |peer: &&Peer| selector.matches(&peer.spec.labels) || newcomers.contains(&peer.id);
+        let selected = |peer: &&Peer| holders.include(peer) || newcomers.contains(&peer.id);
         let members = Members::selected(peers.values().filter(selected), heard).with_newcomers(&newcomers);
         let after = next_layout(
             wanted,
@@ -256,6 +256,7 @@ fn newcomer(id: &PeerId) -> Result<Peer, Rejection> {
         operation: None,
         status_reason: String::new(),
         meta: Meta::default(),
+        joined: None,
     })
 }
 

@@ -1,7 +1,8 @@
 //! How the replicated state has the peers, which every node can say.
 
+use super::replaced::replaced;
 use crate::{
-    MeshState,
+    MeshState, PeerId, Revision,
     record::{Health, Peer, PeerStatus},
 };
 
@@ -15,6 +16,10 @@ pub struct Known {
     /// Whether it is being emptied or is empty. Whoever drains a peer may switch it off: that it is silent then is no sign of
     /// a broken network, and nothing is spared by keeping for it what it owns.
     pub going: bool,
+    /// The revision at which the current process joined; none for a registered peer.
+    pub joined: Option<Revision>,
+    /// False if heartbeats must not make the peer alive: see [`crate::record::Joined::may_serve`].
+    pub may_serve: bool,
 }
 
 impl Known {
@@ -28,7 +33,19 @@ impl Known {
                 PeerStatus::Draining | PeerStatus::Drained => true,
                 PeerStatus::Active | PeerStatus::Cordoned => false,
             },
+            joined: peer.joined.as_ref().map(|joined| joined.revision),
+            may_serve: peer.joined.as_ref().is_none_or(|joined| joined.may_serve()),
         }
+    }
+
+    /// Returns all peers. A suspect peer that a later joiner has replaced counts as going.
+    pub fn all(mesh: &MeshState) -> impl Iterator<Item = (&PeerId, Self)> {
+        let replaced = replaced(mesh);
+        mesh.peers_after(None).map(move |peer| {
+            let mut known = Self::of(peer);
+            known.going |= replaced.contains(&peer.id);
+            (&peer.id, known)
+        })
     }
 }
 
@@ -75,9 +92,9 @@ impl Census {
     pub fn of(mesh: &MeshState) -> Self {
         let mut census = Self::default();
         let (mut silent, mut there) = (0_u64, 0_u64);
-        for peer in mesh.peers_after(None) {
-            let stays = u64::from(!Known::of(peer).going);
-            match peer.health {
+        for (_, known) in Known::all(mesh) {
+            let stays = u64::from(!known.going);
+            match known.health {
                 Health::Unknown => census.unknown += 1,
                 Health::Alive => {
                     census.alive += 1;

@@ -18,6 +18,8 @@ impl Fleet {
             health: Health::Unknown,
             since_ms: 0,
             going: false,
+            joined: None,
+            may_serve: true,
         };
         let ids = (0..peers).map(|peer| PeerId::new(&format!("p{peer}")).unwrap());
         Self {
@@ -294,6 +296,8 @@ fn a_burst_of_heartbeats_makes_nobody_steady() {
         health: Health::Dead,
         since_ms: 0,
         going: false,
+        joined: None,
+        may_serve: true,
     };
     let alive = |table: &mut Table, now_ms: u64| {
         table.beat(&peer, known, now_ms, Report::default());

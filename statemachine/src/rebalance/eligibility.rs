@@ -5,12 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Policy, healthy_copies};
 use crate::{
     MeshState, NamespaceId, PeerId, Stamp,
-    plan::shards::{Standing, about_to_drain, keeps, standing},
+    plan::{
+        holders::Holders,
+        shards::{Standing, about_to_drain, keeps, standing},
+    },
     record::{
         Cause, Guardrail, GuardrailRule, Health, Namespace, NamespacePhase, Peer, PlanPurpose, PlannedMove, Shard,
         ShardStatus, SkipReason, StrategyKind,
     },
-    selector::Selector,
 };
 
 /// The reason why a move cannot begin.
@@ -28,7 +30,7 @@ pub(crate) struct Eligibility<'a> {
     now: Stamp,
     about_to_drain: BTreeSet<&'a PeerId>,
     /// Parsed once per namespace.
-    rules: BTreeMap<&'a NamespaceId, (Policy, Option<Selector>)>,
+    rules: BTreeMap<&'a NamespaceId, (Policy, Holders<'a>)>,
 }
 
 impl<'a> Eligibility<'a> {
@@ -53,12 +55,14 @@ impl<'a> Eligibility<'a> {
             ));
         }
         let rules = self.rules.entry(&namespace.id);
-        let (policy, selector) = &*rules.or_insert_with(|| (Policy::of(mesh, namespace), mesh.selector(&namespace.id)));
+        let (policy, holders) = &*rules.or_insert_with(|| {
+            (
+                Policy::of(mesh, namespace),
+                Holders::new(mesh, namespace, &namespace.spec),
+            )
+        });
         let target = mesh.peer(&planned.to).filter(|peer| {
-            let selected = selector
-                .as_ref()
-                .is_some_and(|selector| selector.matches(&peer.spec.labels));
-            selected && standing(peer) == Standing::Takes && !self.about_to_drain.contains(&peer.id)
+            holders.include(peer) && standing(peer) == Standing::Takes && !self.about_to_drain.contains(&peer.id)
         });
         let target = target.ok_or(Obstacle::Skip(SkipReason::TargetUnavailable))?;
         // A rollback restores an earlier placement, so the rules for choosing a new one do not apply.

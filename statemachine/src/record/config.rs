@@ -283,6 +283,12 @@ settings! {
             "The most bytes per second that replication sends to each passive cluster.";
         failover_lag_max_ms: "failover.lag_max", Milliseconds, 5_000 in 100..=600_000,
             "The largest lag of the successor at which a planned failover begins.";
+        join_peers_max: "join.peers_max", Count, 2_000 in 1..=1_000_000,
+            "The most joined peers of one service. At the limit, a join replaces a dead peer that holds nothing.";
+        join_per_minute: "join.per_minute", Count, 3_000 in 1..=1_000_000,
+            "The most joins per minute of one service.";
+        join_forget_after_ms: "join.forget_after", Milliseconds, 600_000 in 1_000..=2_592_000_000,
+            "The time after its death at which a joined peer that holds nothing is removed.";
     }
 }
 

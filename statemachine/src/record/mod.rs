@@ -7,6 +7,7 @@ mod checkpoint;
 mod cluster;
 mod config;
 mod guardrail;
+mod joined;
 mod mesh;
 mod namespace;
 mod operation;
@@ -18,6 +19,7 @@ mod rebalancer;
 mod revocation;
 mod session;
 mod shard;
+mod stored;
 mod topology;
 mod weights;
 
@@ -26,6 +28,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::peer::check_endpoint;
+use self::stored::Stored;
 pub use self::{
     approval::{Approval, ApprovalState, Approvers, Decision, Read, Scope},
     attributes::Attributes,
@@ -37,8 +40,9 @@ pub use self::{
         stored_definition,
     },
     guardrail::{Guardrail, GuardrailRule, duration_text},
+    joined::Joined,
     mesh::Mesh,
-    namespace::{HandOff, Namespace, NamespacePhase, NamespacePolicy, NamespaceSpec, StrategyKind, Target},
+    namespace::{HandOff, Namespace, NamespacePhase, NamespacePolicy, NamespaceSpec, Ownership, StrategyKind, Target},
     operation::{
         Deadline, Operation, OperationKind, OperationState, Phase, Selected, SelectedState, Selection, Step, Terms,
     },
@@ -185,155 +189,6 @@ pub enum Record {
     Topology(Arc<Topology>),
     /// The revocation of a subject's credentials.
     Revocation(Arc<Revocation>),
-}
-
-/// How records are encoded. The order is part of the encoding: add at the end, remove nothing.
-///
-/// A field that a feature level adds is left out of its struct's encoding and comes in a form of its own, which is
-/// written only where the field is set. Below that level nothing sets it, so the bytes are those that older programs
-/// read and write.
-#[derive(Serialize, Deserialize)]
-enum Stored {
-    Mesh(Arc<Mesh>),
-    Peer(Arc<Peer>),
-    Operation(Arc<Operation>),
-    Checkpoint(Arc<Checkpoint>),
-    Cluster(Arc<Cluster>),
-    Config(Arc<Config>),
-    Certificate(Arc<Certificate>),
-    /// Level 2: a peer with [`Peer::status_reason`].
-    PeerWithReason(Arc<Peer>, String),
-    /// Level 2: an operation with [`Operation::terms`].
-    OperationWithTerms(Arc<Operation>, Terms),
-    /// Level 2.
-    Approval(Arc<Approval>),
-    /// Level 2.
-    Session(Arc<Session>),
-    /// Level 2.
-    Namespace(Arc<Namespace>),
-    /// Level 2.
-    Shard(Arc<Shard>),
-    /// Level 2: a peer with [`Peer::status_reason`], which may be empty, and [`Peer::health_since_ms`].
-    PeerObserved(Arc<Peer>, String, u64),
-    /// Level 3.
-    Plan(Arc<Plan>),
-    /// Level 3.
-    PlanBody(Arc<PlanBodyRecord>),
-    /// Level 3.
-    Rebalancer(Arc<Rebalancer>),
-    /// Level 3: a namespace with [`Namespace::rebalance`].
-    NamespaceWithRebalance(Arc<Namespace>, RebalancePolicy),
-    /// Level 3: a shard with [`Shard::balanced_ms`].
-    ShardBalanced(Arc<Shard>, u64),
-    /// Level 3.
-    Topology(Arc<Topology>),
-    /// Level 3: settings with [`Config::witness`].
-    ConfigWithWitness(Arc<Config>, String),
-    /// Level 3.
-    Revocation(Arc<Revocation>),
-}
-
-impl From<Record> for Stored {
-    fn from(record: Record) -> Self {
-        match record {
-            Record::Mesh(record) => Self::Mesh(record),
-            Record::Peer(record) if record.health_since_ms > 0 => {
-                let (reason, since_ms) = (record.status_reason.clone(), record.health_since_ms);
-                Self::PeerObserved(record, reason, since_ms)
-            }
-            Record::Peer(record) if !record.status_reason.is_empty() => {
-                let reason = record.status_reason.clone();
-                Self::PeerWithReason(record, reason)
-            }
-            Record::Peer(record) => Self::Peer(record),
-            Record::Operation(record) if record.terms != Terms::default() => {
-                let terms = record.terms.clone();
-                Self::OperationWithTerms(record, terms)
-            }
-            Record::Operation(record) => Self::Operation(record),
-            Record::Checkpoint(record) => Self::Checkpoint(record),
-            Record::Cluster(record) => Self::Cluster(record),
-            Record::Config(record) => match record.witness.clone() {
-                Some(witness) => Self::ConfigWithWitness(record, witness),
-                None => Self::Config(record),
-            },
-            Record::Certificate(record) => Self::Certificate(record),
-            Record::Approval(record) => Self::Approval(record),
-            Record::Session(record) => Self::Session(record),
-            Record::Namespace(record) if record.rebalance != RebalancePolicy::default() => {
-                let policy = record.rebalance.clone();
-                Self::NamespaceWithRebalance(record, policy)
-            }
-            Record::Namespace(record) => Self::Namespace(record),
-            Record::Shard(record) => match record.balanced_ms {
-                Some(balanced_ms) => Self::ShardBalanced(record, balanced_ms),
-                None => Self::Shard(record),
-            },
-            Record::Plan(record) => Self::Plan(record),
-            Record::PlanBody(record) => Self::PlanBody(record),
-            Record::Rebalancer(record) => Self::Rebalancer(record),
-            Record::Topology(record) => Self::Topology(record),
-            Record::Revocation(record) => Self::Revocation(record),
-        }
-    }
-}
-
-impl TryFrom<Stored> for Record {
-    type Error = &'static str;
-
-    fn try_from(stored: Stored) -> Result<Self, Self::Error> {
-        Ok(match stored {
-            Stored::Mesh(record) => Self::Mesh(record),
-            Stored::Peer(record) => Self::Peer(record),
-            Stored::Operation(record) => Self::Operation(record),
-            Stored::Checkpoint(record) => Self::Checkpoint(record),
-            Stored::Cluster(record) => Self::Cluster(record),
-            Stored::Config(record) => Self::Config(record),
-            Stored::Certificate(record) => Self::Certificate(record),
-            Stored::PeerObserved(_, _, 0) => return Err("a peer that was observed was not"),
-            Stored::PeerObserved(mut record, reason, since_ms) => {
-                let peer = Arc::make_mut(&mut record);
-                (peer.status_reason, peer.health_since_ms) = (reason, since_ms);
-                Self::Peer(record)
-            }
-            Stored::PeerWithReason(_, reason) if reason.is_empty() => return Err("a peer with a reason has none"),
-            Stored::PeerWithReason(mut record, reason) => {
-                Arc::make_mut(&mut record).status_reason = reason;
-                Self::Peer(record)
-            }
-            Stored::Approval(record) => Self::Approval(record),
-            Stored::Session(record) => Self::Session(record),
-            Stored::Namespace(record) => Self::Namespace(record),
-            Stored::Shard(record) => Self::Shard(record),
-            Stored::Plan(record) => Self::Plan(record),
-            Stored::PlanBody(record) => Self::PlanBody(record),
-            Stored::Rebalancer(record) => Self::Rebalancer(record),
-            Stored::Topology(record) => Self::Topology(record),
-            Stored::Revocation(record) => Self::Revocation(record),
-            Stored::ConfigWithWitness(mut record, witness) => {
-                Arc::make_mut(&mut record).witness = Some(witness);
-                Self::Config(record)
-            }
-            Stored::NamespaceWithRebalance(_, policy) if policy == RebalancePolicy::default() => {
-                return Err("a namespace with its own rebalance policy has the default one");
-            }
-            Stored::NamespaceWithRebalance(mut record, policy) => {
-                Arc::make_mut(&mut record).rebalance = policy;
-                Self::Namespace(record)
-            }
-            Stored::ShardBalanced(mut record, balanced_ms) => {
-                Arc::make_mut(&mut record).balanced_ms = Some(balanced_ms);
-                Self::Shard(record)
-            }
-            Stored::OperationWithTerms(_, terms) if terms == Terms::default() => {
-                return Err("an operation with terms has none");
-            }
-            Stored::OperationWithTerms(mut record, terms) => {
-                Arc::make_mut(&mut record).terms = terms;
-                Self::Operation(record)
-            }
-        })
-    }
 }
 
 impl Record {

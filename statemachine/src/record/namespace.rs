@@ -4,9 +4,10 @@ use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Meta, RebalancePolicy, peer::check_word};
+use super::{Meta, Peer, RebalancePolicy, peer::check_word};
 use crate::{
-    NamespaceId, OperationId, PeerId, Rejection, rejection::check_range, selector::Selector, strategy::SHARDS_MAX,
+    NamespaceId, OperationId, PeerId, Rejection, ServiceId, rejection::check_range, selector::Selector,
+    strategy::SHARDS_MAX,
 };
 
 /// The most replicas of a shard beside its owner.
@@ -48,6 +49,16 @@ pub enum HandOff {
     Exclusive,
     /// The new owner begins first; for data planes that check the fencing token on every write.
     Overlap,
+}
+
+/// The behaviour of an owner that cannot reach the control plane. Members enforce it; placement does not depend on it.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Ownership {
+    /// The owner stops when its lease expires.
+    #[default]
+    Exclusive,
+    /// The owner keeps serving from its last view, so a shard may have two owners for a while.
+    Affinity,
 }
 
 /// What moves of a namespace are held to.
@@ -161,6 +172,29 @@ pub struct Namespace {
     /// Its own rules for the rebalancer. Since feature level 3.
     #[serde(skip)]
     pub rebalance: RebalancePolicy,
+    /// If set, only peers that joined this service hold its shards. Fixed at creation. Since feature level 3.
+    #[serde(skip)]
+    pub service: Option<ServiceId>,
+    /// Fixed at creation. Since feature level 3.
+    #[serde(skip)]
+    pub ownership: Ownership,
+}
+
+impl Namespace {
+    /// Returns the service that peers join to hold its shards: the one that it names, or else its id.
+    #[must_use]
+    pub fn service_name(&self) -> &str {
+        self.service.as_ref().map_or(self.id.as_str(), ServiceId::as_str)
+    }
+
+    /// Returns true if the peer's service allows it to hold the namespace's shards. The selector applies as well.
+    #[must_use]
+    pub fn admits(&self, peer: &Peer) -> bool {
+        match peer.service() {
+            Some(service) => service.as_str() == self.service_name(),
+            None => self.service.is_none(),
+        }
+    }
 }
 
 /// Where the shards of a namespace are to go.

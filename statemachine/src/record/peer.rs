@@ -1,9 +1,11 @@
 //! A data-plane member of the mesh.
 
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
 
-use super::{Attributes, Meta};
-use crate::{ClusterId, OperationId, PeerId, Rejection, rejection::check_range};
+use super::{Attributes, Joined, Meta};
+use crate::{ClusterId, OperationId, PeerId, Rejection, ServiceId, rejection::check_range};
 
 /// The most labels, and the most metadata entries, of one record.
 pub const ATTRIBUTES_MAX: usize = 64;
@@ -106,7 +108,7 @@ pub struct Peer {
     pub status_before_drain: Option<PeerStatus>,
     /// What is observed.
     pub health: Health,
-    /// Since when it is observed so, in ms of mesh time; 0 for a peer that was never heard of. Stored beside the peer where it
+    /// Since when it is observed so, in ms of mesh time; 0 for a registered peer that was never heard. Stored beside the peer where it
     /// is not 0: see [`super::Record`].
     #[serde(skip)]
     pub health_since_ms: u64,
@@ -118,6 +120,40 @@ pub struct Peer {
     pub status_reason: String,
     /// Changes of the record.
     pub meta: Meta,
+    /// None if an operator registered the peer. Since feature level 3.
+    #[serde(skip)]
+    pub joined: Option<Arc<Joined>>,
+}
+
+impl Peer {
+    /// Returns an active, registered peer that has sent no heartbeat yet.
+    #[must_use]
+    pub fn new(id: PeerId, spec: PeerSpec) -> Self {
+        Self {
+            id,
+            spec,
+            status: PeerStatus::Active,
+            status_before_drain: None,
+            health: Health::Unknown,
+            health_since_ms: 0,
+            operation: None,
+            status_reason: String::new(),
+            meta: Meta::default(),
+            joined: None,
+        }
+    }
+
+    /// Returns the service that the peer joined; none if an operator registered it.
+    #[must_use]
+    pub fn service(&self) -> Option<&ServiceId> {
+        self.joined.as_ref().map(|joined| &joined.service)
+    }
+
+    /// Returns true if the peer has joined and is not alive yet. It has never held a lease.
+    #[must_use]
+    pub fn is_starting(&self) -> bool {
+        self.joined.is_some() && self.health == Health::Unknown
+    }
 }
 
 impl PeerSpec {

@@ -2,16 +2,7 @@
 
 use std::borrow::Cow;
 
-/// Signs that a value without quotes cannot hold.
-const SIGNS: [char; 6] = ['=', '!', '(', ')', ',', '"'];
-/// Characters for private use, which stand for quoted values while a selector is split. There are more of them than a
-/// selector has bytes.
-const FIRST_MARK: u32 = 0xF_0000;
-const LAST_MARK: u32 = 0xF_FFFD;
-
-fn is_mark(character: char) -> bool {
-    (FIRST_MARK..=LAST_MARK).contains(&character.into())
-}
+use statemachine_rules::selector::{FIRST_MARK, is_mark};
 
 /// A selector whose quoted values were taken out, each for one character that has no other meaning in it.
 pub(super) struct Quoted<'s> {
@@ -114,22 +105,4 @@ fn read(text: &str) -> Option<(usize, String)> {
         }
     }
     None
-}
-
-/// A label's value as it stands in a selector, in quotes if it needs them.
-#[must_use]
-pub fn quote(value: &str) -> Cow<'_, str> {
-    if !value.contains(SIGNS) && !value.contains(is_mark) && value.trim() == value {
-        return Cow::Borrowed(value);
-    }
-    let mut quoted = String::with_capacity(value.len() + 2);
-    quoted.push('"');
-    for character in value.chars() {
-        if matches!(character, '"' | '\\') {
-            quoted.push('\\');
-        }
-        quoted.push(character);
-    }
-    quoted.push('"');
-    Cow::Owned(quoted)
 }

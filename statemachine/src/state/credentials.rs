@@ -2,8 +2,8 @@
 
 use super::MeshState;
 use crate::{
-    Hash,
-    record::{Revocation, Session},
+    Hash, PeerId,
+    record::{Joined, Revocation, Session},
 };
 
 impl MeshState {
@@ -16,6 +16,27 @@ impl MeshState {
     /// Returns all revocations, ordered by subject.
     pub fn revocations(&self) -> impl Iterator<Item = &Revocation> {
         self.revocations.values().map(|row| &*row.record)
+    }
+
+    /// Returns true if this is the hash of a joined peer's current secret, and no revocation covers the secret.
+    #[must_use]
+    pub fn accepts_peer_secret(&self, id: &PeerId, secret_hash: Hash) -> bool {
+        let Some(joined) = self.peer(id).and_then(|peer| peer.joined.as_deref()) else {
+            return false;
+        };
+        let of_credential = self.revocation(&joined.subject);
+        joined.secret_hash == Some(secret_hash)
+            && !of_credential.is_some_and(|revocation| revocation.covers(joined.credential_issued_s))
+            && !self.is_peer_revoked(id, joined)
+    }
+
+    /// Returns true if the peer's own subject was revoked after this process joined.
+    pub(crate) fn is_peer_revoked(&self, id: &PeerId, joined: &Joined) -> bool {
+        let mesh = self.mesh().filter(|_| !self.revocations.is_empty());
+        let revocation = mesh.and_then(|mesh| self.revocation(&format!("spiffe://{}/peer/{id}", mesh.id)));
+        revocation.is_some_and(|revocation| {
+            revocation.meta.changed.revision > joined.revision && revocation.covers(Some(joined.at.wall_ms / 1_000))
+        })
     }
 
     /// Returns a session, unless history was cut after it began. The lost history may have ended it.

@@ -98,7 +98,7 @@ impl MeshState {
     pub(super) fn delete(&mut self, kind: Kind, id: &str) -> Option<Hash> {
         match kind {
             Kind::Mesh => self.mesh.take().map(|row| row.hash),
-            Kind::Peer => self.peers.remove(id).map(|row| row.hash),
+            Kind::Peer => self.remove_peer(id),
             Kind::Operation => {
                 self.running.remove(id);
                 self.operations.remove(id).map(|row| row.hash)
@@ -129,10 +129,7 @@ impl MeshState {
     pub(super) fn insert(&mut self, record: Record, hash: Hash) -> Option<Hash> {
         match record {
             Record::Mesh(record) => self.mesh.replace(Row { record, hash }).map(|row| row.hash),
-            Record::Peer(record) => self
-                .peers
-                .insert(record.id.clone(), Row { record, hash })
-                .map(|row| row.hash),
+            Record::Peer(record) => self.insert_peer(Row { record, hash }),
             Record::Operation(record) => {
                 match record.state {
                     OperationState::Running => self.running.insert(record.id.clone()),

@@ -163,6 +163,7 @@ impl MeshState {
             (self.running == running, "the list of running operations"),
             (self.approvals.follow(), "the list of requests that wait for approval"),
             (self.shards.follow(), "a list of shards"),
+            (self.services_follow(), "the list of joined peers"),
             (recent, "position, chain or digest"),
         ] {
             if !follows {

@@ -3,17 +3,7 @@
 //! Ids and keys are hashed with SHA-256, which every standard library has; what is compared often is mixed from that with
 //! the finalizer of SplitMix64 (Steele, Lea and Flood, OOPSLA 2014, with David Stafford's constants "Mix13").
 
-use sha2::{Digest, Sha256};
-
-/// The first eight bytes, big-endian, of SHA-256 over `domain`, a zero byte and `text`.
-pub(super) fn seed(domain: &str, text: &[u8]) -> u64 {
-    let hash = Sha256::new()
-        .chain_update(domain.as_bytes())
-        .chain_update([0])
-        .chain_update(text)
-        .finalize();
-    hash.iter().take(8).fold(0, |seed, byte| seed << 8 | u64::from(*byte))
-}
+pub(super) use statemachine_rules::hash::seed;
 
 /// The finalizer of SplitMix64.
 pub(super) const fn mix(mut x: u64) -> u64 {

@@ -10,6 +10,8 @@ mod locality;
 mod rendezvous;
 mod ring;
 
+pub use statemachine_rules::hash::shard_of;
+
 pub use self::{
     assign::{Bounds, assign, assign_while},
     locality::Locality,
@@ -92,11 +94,4 @@ pub trait Strategy {
 #[must_use]
 pub fn shard_seed(namespace: &str, shard: u32) -> u64 {
     hash::nth(hash::seed("meshkit.shard", namespace.as_bytes()), u64::from(shard))
-}
-
-/// The shard that a key belongs to: its hash, scaled to the number of shards (Lemire, "Fast random integer generation in
-/// an interval", 2019). Does not depend on the strategy, nor on who is there.
-#[must_use]
-pub fn shard_of(key: &[u8], shards: u32) -> u32 {
-    ((u128::from(hash::seed("meshkit.key", key)) * u128::from(shards)) >> 64) as u32
 }

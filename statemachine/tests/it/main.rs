@@ -13,6 +13,7 @@ mod control;
 mod drains;
 mod encodings;
 mod handlers;
+mod joining;
 mod load;
 mod planner;
 mod plans;

@@ -37,6 +37,20 @@ pub fn all() -> Vec<Rejection> {
             state: PlanState::Cancelled,
             verb: PlanVerb::Approve,
         },
+        Rejection::ServiceUnknown {
+            service: "orders".parse().unwrap(),
+        },
+        Rejection::NameInUse {
+            peer: "p1".parse().unwrap(),
+        },
+        Rejection::JoinLimit {
+            service: "orders".parse().unwrap(),
+            measured: 5,
+            limit: 5,
+        },
+        Rejection::SecretInvalid {
+            peer: "p1".parse().unwrap(),
+        },
         Rejection::PlanRunning {
             plan: PlanId::at(position),
         },

@@ -66,7 +66,7 @@ fn shape(world: &World, operation: &OperationId, most: usize) -> Command {
     let done = mesh.operation(operation).unwrap().done;
     let placements = match namespace.phase {
         NamespacePhase::Creating => {
-            let members = Members::of(mesh, &namespace.spec);
+            let members = Members::of(mesh, namespace);
             let layout = layout(mesh, &namespace.id, &namespace.spec, members, Purpose::Balance);
             let next = done as usize..(done as usize + most).min(namespace.spec.shards as usize);
             let place = |shard: usize| Placement {

@@ -297,24 +297,40 @@ pub(super) fn line<M: prost::Message + prost::Name>(head: &str, message: &M, lin
 
 /// Leaves out fields that were added since the first release, whose `mesh audit verify` refuses unknown fields.
 fn without_later_fields(text: String) -> serde_json::Result<String> {
-    // The trail never has endpoints. Users' text cannot match, because JSON escapes its quotes.
+    // The trail never has endpoints or shard counts. Users' text cannot match, because JSON escapes its quotes.
     let text = text.replace(r#","ownerEndpoints":[]"#, "");
     let text = text.replace(r#","apiEndpoints":[],"operation":"""#, "");
-    // Most records change no settings.
-    if !text.contains(r#""text":"#) {
+    let text = text.replace(r#","shardCount":0"#, "");
+    // These two names can also be keys of labels, so they are removed by their path.
+    if !text.contains(r#""text":"#) && !text.contains(r#""service":"#) {
         return Ok(text);
     }
     let mut record: Value = serde_json::from_str(&text)?;
     let changes = record.pointer_mut("/changes").and_then(Value::as_array_mut);
     for change in changes.into_iter().flatten() {
-        for settings in ["/before/config/items", "/after/config/items"] {
-            let settings = change.pointer_mut(settings).and_then(Value::as_array_mut);
-            for setting in settings.into_iter().flatten().filter_map(Value::as_object_mut) {
-                setting.remove("text");
-            }
+        for side in ["before", "after"] {
+            change.get_mut(side).into_iter().for_each(remove_later_fields);
         }
     }
     serde_json::to_string(&record)
+}
+
+/// A service and affinity stay: they exist only from feature level 3 on, which the first release cannot decode.
+fn remove_later_fields(record: &mut Value) {
+    let settings = record.pointer_mut("/config/items").and_then(Value::as_array_mut);
+    for setting in settings.into_iter().flatten().filter_map(Value::as_object_mut) {
+        setting.remove("text");
+    }
+    for kind in ["peer", "namespace"] {
+        if let Some(fields) = record.get_mut(kind).and_then(Value::as_object_mut) {
+            fields.retain(|name, value| {
+                !matches!(
+                    (name.as_str(), value.as_str()),
+                    ("service", Some("")) | ("ownership", Some("OWNERSHIP_EXCLUSIVE"))
+                )
+            });
+        }
+    }
 }
 
 pub(super) fn frame(frame: &Frame) -> Result<String> {

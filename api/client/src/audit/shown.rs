@@ -9,6 +9,7 @@ use proto::v1::{
     self,
     audit_record::{Change, Record, record::Record as Form},
     cluster::Readiness,
+    namespace::Ownership,
     setting::Source,
 };
 use statemachine::{
@@ -46,6 +47,13 @@ const FIRST_RELEASE: &[(&str, u32)] = &[
     ("meshkit.v1.Topology", 11),
     ("meshkit.v1.Topology.Cluster", 5),
     ("meshkit.v1.Topology.Import", 3),
+];
+
+/// Later fields that an archive must not lack: every release that can store a value in them also shows it.
+const ALWAYS_SHOWN: &[&str] = &[
+    "meshkit.v1.Namespace.ownership",
+    "meshkit.v1.Namespace.service",
+    "meshkit.v1.Peer.service",
 ];
 
 /// How a readable form stands to what was hashed.
@@ -143,6 +151,9 @@ fn data_of(change: &Change) -> Change {
             Some(Form::Approval(approval)) => approval.hint.clear(),
             Some(Form::Cluster(cluster)) => cluster.readiness = Readiness::Unspecified.into(),
             Some(Form::Config(config)) => config.items = stored(&config.items),
+            Some(Form::Namespace(namespace)) if namespace.ownership() == Ownership::Exclusive => {
+                namespace.set_ownership(Ownership::Unspecified);
+            }
             Some(Form::RebalancePlan(plan)) => {
                 plan.outcome.clear();
                 plan.throttled.iter_mut().for_each(clear_sentences);
@@ -222,8 +233,11 @@ fn contradiction(
     })
 }
 
-/// Returns true if a field was added to the contract after the first release of its message.
+/// Returns true if an archive may lack a field, because it was added after the first release of its message.
 fn is_later(field: &FieldDescriptor) -> bool {
+    if ALWAYS_SHOWN.contains(&field.full_name()) {
+        return false;
+    }
     let message = field.parent_message();
     let listed = FIRST_RELEASE.iter().find(|(name, _)| *name == message.full_name());
     listed.map_or(message.package_name() == "meshkit.v1", |(_, highest)| {
@@ -307,6 +321,41 @@ mod tests {
         let field = |name| Some(format!("changes[0].after.rebalancePlan.{name}"));
         assert_eq!(differs(|plan| plan.approved_by.clear()), field("approvedBy"));
         assert_eq!(differs(|plan| plan.throttled = None), field("throttled"));
+    }
+
+    #[test]
+    fn service_and_affinity_cannot_be_added_altered_or_left_out() {
+        let changes = |peer_service: &str, service: &str, ownership: Ownership| {
+            let peer = Form::Peer(v1::Peer {
+                service: peer_service.into(),
+                ..v1::Peer::default()
+            });
+            let namespace = Form::Namespace(v1::Namespace {
+                service: service.into(),
+                ownership: ownership.into(),
+                ..v1::Namespace::default()
+            });
+            [peer, namespace].map(|record| Change {
+                after: Some(Record { record: Some(record) }),
+                ..Change::default()
+            })
+        };
+        let joined = changes("a", "a", Ownership::Affinity);
+        for (other, field) in [
+            (changes("", "a", Ownership::Affinity), "[0].after.peer.service"),
+            (changes("b", "a", Ownership::Affinity), "[0].after.peer.service"),
+            (changes("a", "", Ownership::Affinity), "[1].after.namespace.service"),
+            (changes("a", "a", Ownership::Exclusive), "[1].after.namespace.ownership"),
+            (
+                changes("a", "a", Ownership::Unspecified),
+                "[1].after.namespace.ownership",
+            ),
+        ] {
+            assert_eq!(in_changes(&joined, &other), Some(format!("changes{field}")));
+            assert_eq!(in_changes(&other, &joined), Some(format!("changes{field}")));
+        }
+        let released = changes("", "", Ownership::Unspecified);
+        assert_eq!(in_changes(&changes("", "", Ownership::Exclusive), &released), None);
     }
 
     #[test]

@@ -35,6 +35,7 @@ pub(super) fn verdict(error: &Error, broke: bool) -> Verdict {
         codes::Code::Unavailable if error.problem().unchanged => Verdict::Refused,
         codes::Code::Unavailable | codes::Code::DeadlineExceeded | codes::Code::Internal => Verdict::Open,
         codes::Code::NotFound
+        | codes::Code::ServiceUnknown
         | codes::Code::AlreadyExists
         | codes::Code::EtagMismatch
         | codes::Code::RevisionMismatch
@@ -155,6 +156,7 @@ mod tests {
             settled,
             [
                 "not_found",
+                "service_unknown",
                 "already_exists",
                 "etag_mismatch",
                 "revision_mismatch",

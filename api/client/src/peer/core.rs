@@ -2,6 +2,7 @@
 //!
 //! Times are durations since the peer began, on a clock that never steps back.
 
+mod affinity;
 mod hand_over;
 mod settle;
 mod view;
@@ -28,6 +29,9 @@ const NEXT_MIN: Duration = Duration::from_millis(50);
 #[derive(Debug, Clone)]
 struct Seen {
     mine: bool,
+    affinity: bool,
+    /// The number of shards in its namespace; 0 if the node does not send it.
+    shard_count: u32,
     status: Status,
     token: Token,
     moving: Option<Moving>,
@@ -68,6 +72,7 @@ struct Lease {
 struct Ack {
     begun: u64,
     step: Step,
+    token: Token,
     sent: Sent,
 }
 
@@ -104,8 +109,12 @@ pub struct Core {
     /// How late the view has to be.
     floor: At,
     lease: Option<Lease>,
+    /// True from a refusal until the next lease. An expired or zero lease is no refusal.
+    denied: bool,
     beat_due: Option<Duration>,
     serving: BTreeMap<ShardKey, Token>,
+    /// The shards in `serving` that were started under affinity ownership.
+    affinity: BTreeSet<ShardKey>,
     stopping: BTreeSet<ShardKey>,
     /// Those that it failed to stop: never said to be stopped, and served again once the mesh gives their move up.
     unsure: BTreeSet<ShardKey>,
@@ -128,10 +137,18 @@ struct Gate {
     epoch: u64,
     leaving: bool,
     leased: bool,
+    denied: bool,
     /// Whether the view is of the epoch that is known.
     of_this_epoch: bool,
     /// Whether it is as late as it has to be.
     late_enough: bool,
+}
+
+impl Gate {
+    /// Returns true if the peer may start shards, and serve exclusive ones.
+    fn is_open(self) -> bool {
+        !self.leaving && self.leased && self.of_this_epoch && self.late_enough
+    }
 }
 
 #[derive(Debug)]
@@ -160,8 +177,10 @@ impl Core {
             seen: None,
             floor: At::default(),
             lease: None,
+            denied: false,
             beat_due: Some(Duration::ZERO),
             serving: BTreeMap::new(),
+            affinity: BTreeSet::new(),
             stopping: BTreeSet::new(),
             unsure: BTreeSet::new(),
             preparing: BTreeMap::new(),
@@ -201,6 +220,11 @@ impl Core {
         self.serving.is_empty() && self.stopping.is_empty()
     }
 
+    /// Returns true if the peer is idle, and no stop of a shard that it still owns has failed.
+    pub(super) fn has_stopped_all(&self) -> bool {
+        self.is_idle() && self.unsure.is_empty()
+    }
+
     /// Whether nobody waits for anything that a peer which stops has to say: that it does, and what it has done.
     pub fn has_said_all(&self) -> bool {
         let told = self.leaving.is_none_or(|leaving| leaving.told);
@@ -209,7 +233,9 @@ impl Core {
 
     /// When it has to be told the time next.
     pub fn wake(&self) -> Option<Duration> {
-        let lease = self.lease_until().filter(|_| !self.serving.is_empty());
+        let lease = self
+            .lease_until()
+            .filter(|_| self.gate.leased && !self.serving.is_empty());
         let acks = self.acks.values().filter_map(|ack| match ack.sent {
             Sent::Again(at) => Some(at),
             Sent::OnItsWay | Sent::Done => None,
@@ -268,6 +294,7 @@ impl Core {
                 step,
                 done,
             } => {
+                self.touched.add(&shard);
                 if let Some(ack) = self
                     .acks
                     .get_mut(&shard)
@@ -286,6 +313,7 @@ impl Core {
 
     fn refused(&mut self, now: Duration) {
         self.lease = None;
+        self.denied = true;
         self.hand_over_unanswered(now);
         self.beat_due = Some(now + NEXT);
         if let Some(leaving) = &mut self.leaving {
@@ -311,6 +339,7 @@ impl Core {
             // Meanwhile the mesh may have given away what this view still calls its own.
             self.floor = self.floor.max(at);
         }
+        self.denied = false;
         let until = sent.saturating_add(lease);
         self.lease = Some(Lease {
             until: self.lease_until().map_or(until, |held| held.max(until)),
@@ -367,6 +396,7 @@ impl Core {
             epoch: self.known.epoch,
             leaving: self.leaving.is_some(),
             leased: self.has_lease(now),
+            denied: self.denied,
             of_this_epoch: self.is_of_this_epoch(),
             late_enough: self.seen.is_some_and(|seen| seen >= self.floor),
         }
@@ -374,14 +404,7 @@ impl Core {
 
     /// The token to serve a shard under; none where it is not to be served.
     fn may_serve(&self, gate: Gate, key: &ShardKey) -> Option<Token> {
-        let Gate {
-            epoch: _,
-            leaving,
-            leased,
-            of_this_epoch,
-            late_enough,
-        } = gate;
-        if leaving || !leased || !of_this_epoch || !late_enough {
+        if !gate.is_open() {
             return None;
         }
         self.view
@@ -392,10 +415,11 @@ impl Core {
 
     fn why_not(&self, now: Duration, key: &ShardKey) -> Why {
         let of_before = self.lease.is_some_and(|lease| lease.epoch < self.known.epoch);
+        let needs_lease = !self.has_affinity(key) || self.denied;
         match self.view.get(key) {
             _ if self.leaving.is_some() => Why::Leaving,
-            _ if of_before || !self.is_of_this_epoch() => Why::Epoch,
-            _ if !self.has_lease(now) => Why::Lease,
+            _ if needs_lease && (of_before || !self.is_of_this_epoch()) => Why::Epoch,
+            _ if needs_lease && !self.has_lease(now) => Why::Lease,
             Some(seen) if seen.mine && seen.moving.is_some() => Why::Moving,
             Some(seen) if seen.is_served_by_owner() => Why::Token,
             Some(_) | None => Why::Lost,

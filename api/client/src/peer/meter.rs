@@ -9,7 +9,7 @@ use std::{
 
 use parking_lot::Mutex;
 use proto::v1::{HeartbeatRequest, HotShard};
-use statemachine::presence::HOTTEST_MAX;
+use statemachine_rules::HOTTEST_MAX;
 use tokio::time::Instant;
 
 use super::ShardKey;

@@ -7,6 +7,11 @@
 //! seen in any response. After an emergency failover or a restore, the peer requests both again and serves under the new token.
 //! A planned failover keeps the epoch, so it stops no shard.
 //!
+//! In a namespace with affinity ownership, two peers may serve one shard: the owner keeps serving without a lease, and
+//! [`Claim::believed`] is then true.
+//!
+//! [`Peer::join`] registers the process itself and returns a [`Member`]. [`Peer::new`] is for peers that an operator registered.
+//!
 //! Time is the machine's monotonic clock: setting the wall clock changes nothing. A machine that sleeps, or a virtual one that
 //! is paused, may not count the while; then tokens alone keep what it does late from counting.
 //!
@@ -15,29 +20,35 @@
 //!
 //! It deliberately does not own: what it means to serve.
 
+mod callbacks;
 pub mod core;
 pub mod event;
+mod member;
 mod meter;
 mod run;
+mod serving;
 mod wire;
 
 use std::{collections::BTreeMap, future::Future, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
-use parking_lot::RwLock;
-use tokio::time::Instant;
 
-use self::meter::Meters;
-use crate::{Client, shards::Token};
+use self::callbacks::{Callbacks, Inline};
+use crate::{Client, Error, shards::Token};
 
 pub use event::{Condition, Owner, ShardKey, Why};
+pub use member::{Join, Member};
+pub use serving::{Claim, Serving};
 pub use wire::{ClientWire, Wire};
+
+/// The default of [`Peer::stop_within`].
+const STOP_WITHIN: Duration = Duration::from_secs(25);
 
 /// What the program does with its shards. Calls for one shard come one after the other, so a `prepare` that takes long, of use or
 /// not, holds up whatever comes next for its shard; those for different shards may run beside each other.
 ///
-/// A `prepare` that panics counts as one that failed. If `abandon` or `start` panics, the peer ends: it serves until its lease
-/// runs out, and then nothing.
+/// A `prepare` that panics counts as one that failed. If `abandon` or `start` panics, a registered peer ends: it serves until its
+/// lease runs out. A [`Member`] isolates the calls and limits their time: see [`Join::duty`] and [`Join::callback_timeout`].
 pub trait Duty: Send + Sync + 'static {
     /// Gets ready to serve a shard that is about to come, such as by reading its data. `Err` gives the move up: the shard
     /// stays where it is.
@@ -65,6 +76,11 @@ pub trait Duty: Send + Sync + 'static {
     /// Where it panics, nobody knows whether that work has ended, and the mesh is not told that it has: a planned move waits for
     /// its deadline, is given up, and the shard is started here again.
     fn stop(&self, shard: &ShardKey, token: Token, why: Why) -> BoxFuture<'static, ()>;
+
+    /// Called once if a [`Member`] ends with an error, which [`Member::wait`] then returns. It serves no shards any more.
+    fn failed(&self, error: &Error) {
+        let _ = error;
+    }
 }
 
 /// What the peer says of itself with every heartbeat.
@@ -79,53 +95,6 @@ pub struct Report {
     /// Other figures; at most 32, of names of at most 64 bytes.
     /// The rebalancer reads `latency_p99_us`, `errors_permille` and `backlog`.
     pub telemetry: BTreeMap<String, u64>,
-}
-
-/// What a peer may serve at this moment. Cheap to clone, and to ask with every request.
-#[derive(Clone, Default)]
-pub struct Serving {
-    held: Arc<RwLock<Held>>,
-}
-
-#[derive(Default)]
-struct Held {
-    until: Option<Instant>,
-    tokens: BTreeMap<ShardKey, Token>,
-    meters: Meters,
-}
-
-impl Serving {
-    /// The token under which a shard is served now; none where it is not to be served: not even by a process whose timers are
-    /// late.
-    pub fn token(&self, shard: &ShardKey) -> Option<Token> {
-        let held = self.held.read();
-        let token = held.tokens.get(shard).copied()?;
-        held.until.filter(|until| Instant::now() < *until).map(|_| token)
-    }
-
-    /// Adds the cost of a request to a shard's load. All peers of a namespace must use the same unit, such as CPU microseconds.
-    ///
-    /// Heartbeats then carry the cost per second over the last few seconds, in total and for the 16 hottest shards.
-    /// Peers count as equally strong unless they set [`Report::capacity`]. The cost of a shard that is not served is ignored.
-    ///
-    /// Takes a shared lock, one lookup and one atomic addition, and does not allocate.
-    pub fn record(&self, shard: &ShardKey, cost: u64) {
-        self.held.read().meters.record(shard, cost);
-    }
-
-    /// Returns the tokens of all shards that are served now.
-    pub fn tokens(&self) -> BTreeMap<ShardKey, Token> {
-        let held = self.held.read();
-        match held.until {
-            Some(until) if Instant::now() < until => held.tokens.clone(),
-            Some(_) | None => BTreeMap::new(),
-        }
-    }
-
-    /// Until when, where nothing more is heard; none without a lease.
-    pub fn until(&self) -> Option<Instant> {
-        self.held.read().until
-    }
 }
 
 /// A data-plane peer that takes part in the mesh.
@@ -145,7 +114,7 @@ impl Serving {
 pub struct Peer {
     id: String,
     wire: Arc<dyn Wire>,
-    duty: Arc<dyn Duty>,
+    callbacks: Arc<dyn Callbacks>,
     serving: Serving,
     report: Arc<dyn Fn() -> Report + Send + Sync>,
     stop_within: Duration,
@@ -153,6 +122,26 @@ pub struct Peer {
 }
 
 impl Peer {
+    /// Joins this process to a service. `endpoint` is the `host:port` at which routers reach it.
+    ///
+    /// The join resolves once the peer is registered, has had a heartbeat answered, and knows its shards. It may have none yet.
+    /// Up to [`Join::timeout`], it waits for the control plane, for a rate limit and for a name in use.
+    /// Other errors, such as `service_unknown`, are returned at once. A failed or cancelled join leaves the service again.
+    ///
+    /// ```no_run
+    /// # extern crate meshkit_api_client as api_client;
+    /// # async fn example() -> api_client::Result<()> {
+    /// let member = api_client::Peer::join("orders", "10.0.0.7:8443").await?;
+    /// if let Some(claim) = member.claim("customer-17") {
+    ///     println!("serving {} under token {}", claim.shard, claim.token);
+    /// }
+    /// member.stop().await
+    /// # }
+    /// ```
+    pub fn join(service: impl Into<String>, endpoint: impl Into<String>) -> Join {
+        Join::new(service.into(), endpoint.into())
+    }
+
     /// Creates the peer with this id. The client's credential must name it, and needs only `mesh.peer`.
     pub fn new(client: Client, id: &str, duty: Arc<dyn Duty>) -> Self {
         Self::over(Arc::new(ClientWire::new(client)), id, duty)
@@ -163,10 +152,10 @@ impl Peer {
         Self {
             id: id.to_owned(),
             wire,
-            duty,
+            callbacks: Arc::new(Inline(duty)),
             serving: Serving::default(),
             report: Arc::new(Report::default),
-            stop_within: Duration::from_secs(25),
+            stop_within: STOP_WITHIN,
             hands_over: true,
         }
     }
@@ -206,7 +195,7 @@ impl Peer {
     /// returns. It returns when the peer owns nothing, when no other peer can take its shards, or after [`Peer::stop_within`].
     /// Shards that remain are stopped, and stay assigned to the peer until it returns or is declared dead.
     pub async fn run(self, stop: impl Future<Output = ()> + Send) {
-        run::run(self, stop).await;
+        run::run(self, stop, std::future::pending(), None).await;
     }
 }
 

@@ -3,7 +3,6 @@
 use std::{
     collections::HashMap,
     future::Future,
-    panic::{AssertUnwindSafe, catch_unwind},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -11,10 +10,9 @@ use std::{
     time::Duration,
 };
 
-use futures::FutureExt as _;
 use proto::v1::{AcknowledgeMoveRequest, HeartbeatRequest, WatchShardsRequest, presence};
 use tokio::{
-    sync::{Semaphore, mpsc},
+    sync::{Semaphore, mpsc, watch},
     task::JoinSet,
     time::Instant,
 };
@@ -27,7 +25,7 @@ use super::{
 };
 use crate::{
     Error,
-    shards::{Heard, Known},
+    shards::{Heard, Known, Update},
 };
 
 /// Acknowledgements on their way at once.
@@ -41,20 +39,40 @@ const FAREWELL: Duration = Duration::from_secs(2);
 /// The time that `Duty::stop` gets after a hand-over of any length, unless `stop_within` is shorter.
 const STOP_GRACE: Duration = Duration::from_secs(10);
 /// The longest lease or pause that is believed: a day.
-const PERIOD_MAX: Duration = Duration::from_secs(86_400);
+pub(super) const PERIOD_MAX: Duration = Duration::from_secs(86_400);
 
-pub(super) async fn run(peer: Peer, stop: impl Future<Output = ()> + Send) {
-    let mut running = Running {
-        heard: follow(&peer, Known::default()),
-        again: None,
-        core: Core::new(&peer.id),
-        began: Instant::now(),
-        work: JoinSet::new(),
-        acks: Arc::new(Semaphore::new(ACKS_MAX)),
-        preparations: Arc::new(Semaphore::new(PREPARING_MAX)),
-        preparing: HashMap::new(),
-        peer,
-    };
+/// A member's first contact with the mesh after a join.
+#[derive(Default)]
+pub(super) struct Contact {
+    pub(super) has_heartbeat: bool,
+    has_view: bool,
+    /// The last failure of a heartbeat or of the watch.
+    pub(super) last_error: Option<Error>,
+}
+
+impl Contact {
+    /// Starts over after another join. The last error stays, because the join may time out before the next one.
+    pub(super) fn restart(&mut self) {
+        (self.has_heartbeat, self.has_view) = (false, false);
+    }
+
+    pub(super) fn is_complete(&self) -> bool {
+        self.has_heartbeat && self.has_view
+    }
+}
+
+/// Runs a peer. It hands its shards over after `stop`, and stops them at once after `abort`.
+/// A member passes `contact`, and its run also ends if the mesh refuses a heartbeat.
+///
+/// Returns true if all work on the peer's shards has ended.
+pub(super) async fn run(
+    peer: Peer,
+    stop: impl Future<Output = ()> + Send,
+    abort: impl Future<Output = ()> + Send,
+    contact: Option<watch::Sender<Contact>>,
+) -> bool {
+    let mut running = Running::new(peer, contact);
+    let mut abort = std::pin::pin!(abort);
     let mut stop = std::pin::pin!(stop);
     running.on(Event::Tick);
     let within = running.peer.stop_within.min(PERIOD_MAX);
@@ -64,6 +82,7 @@ pub(super) async fn run(peer: Peer, stop: impl Future<Output = ()> + Send) {
     loop {
         let leaving = running.core.is_leaving();
         leaving_since = leaving_since.or_else(|| leaving.then(Instant::now));
+        signalled = signalled.or(leaving_since);
         if leaving && running.core.is_idle() {
             if running.core.has_said_all() {
                 break;
@@ -85,6 +104,7 @@ pub(super) async fn run(peer: Peer, stop: impl Future<Output = ()> + Send) {
                 tracing::warn!(peer = running.peer.id, shards, "hand-over timed out: stopping the remaining shards");
                 running.on(Event::Leave);
             }
+            () = &mut abort, if !leaving => running.on(Event::Leave),
             () = sleep_until(exit) => break,
             next = running.heard.recv(), if running.again.is_none() => match next {
                 Some(next) => running.hear(next),
@@ -96,6 +116,14 @@ pub(super) async fn run(peer: Peer, stop: impl Future<Output = ()> + Send) {
             () = sleep_until(wake) => running.on(Event::Tick),
         }
     }
+    if running.is_member {
+        // The process may join again, and the next run does not know these preparations.
+        running.work.shutdown().await;
+        for shard in running.preparing.keys() {
+            running.peer.callbacks.abandon(shard);
+        }
+    }
+    running.core.has_stopped_all()
 }
 
 /// Returns the time at which a leaving peer stops waiting. It is after `end` only if a `Duty::stop` still ran then.
@@ -121,9 +149,34 @@ struct Running {
     preparations: Arc<Semaphore>,
     /// Set where one that waits for its turn is of no use any more.
     preparing: HashMap<ShardKey, Arc<AtomicBool>>,
+    is_member: bool,
+    contact: watch::Sender<Contact>,
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        // After a panic or a cancellation, no view would ever take an affinity shard away.
+        self.peer.serving.end_affinity();
+    }
 }
 
 impl Running {
+    fn new(peer: Peer, contact: Option<watch::Sender<Contact>>) -> Self {
+        Self {
+            heard: follow(&peer, Known::default()),
+            again: None,
+            core: Core::new(&peer.id),
+            began: Instant::now(),
+            work: JoinSet::new(),
+            acks: Arc::new(Semaphore::new(ACKS_MAX)),
+            preparations: Arc::new(Semaphore::new(PREPARING_MAX)),
+            preparing: HashMap::new(),
+            is_member: contact.is_some(),
+            contact: contact.unwrap_or_default(),
+            peer,
+        }
+    }
+
     fn begin_stop(&mut self) {
         // A program that reports `Leaving` has given up its lease, and must not be made to serve again.
         let hands_over = self.peer.hands_over && (self.peer.report)().condition != Condition::Leaving;
@@ -142,7 +195,8 @@ impl Running {
             Heard::Begun { mesh, epoch } => self.on(Event::Begun { mesh, epoch }),
             Heard::Older(why) => tracing::info!(peer = self.peer.id, why, "a node is behind what is known"),
             Heard::Broken(error) => {
-                tracing::info!(peer = self.peer.id, %error, "the watch on the peer's shards broke off")
+                tracing::info!(peer = self.peer.id, %error, "the watch on the peer's shards broke off");
+                self.contact.send_modify(|contact| contact.last_error = Some(error));
             }
         }
     }
@@ -157,34 +211,23 @@ impl Running {
     }
 
     fn on(&mut self, event: Event) {
-        let actions = self.core.on(self.began.elapsed(), event);
-        {
-            // Before anything is told to the program: what is not to be served any more is not, from here on.
-            let mut held = self.peer.serving.held.write();
-            held.until = self.core.lease_until().map(|until| self.began + until);
-            for action in &actions {
-                match action {
-                    Action::Start { shard, token } => {
-                        held.tokens.insert(shard.clone(), *token);
-                        held.meters.start(shard, Instant::now());
-                    }
-                    Action::Stop { shard, .. } => {
-                        held.tokens.remove(shard);
-                        held.meters.stop(shard);
-                    }
-                    Action::Beat { .. }
-                    | Action::Follow(_)
-                    | Action::Prepare { .. }
-                    | Action::Abandon { .. }
-                    | Action::Acknowledge(_) => {}
-                }
-            }
+        let ends = self.is_member && event == Event::Refused && !self.core.is_leaving();
+        if let Event::Answered { .. } = event {
+            self.contact.send_modify(|contact| contact.has_heartbeat = true);
+        } else if let Event::View(Update::Whole { .. }) = event {
+            self.contact.send_modify(|contact| contact.has_view = true);
         }
+        let actions = self.core.on(self.began.elapsed(), event);
+        // Requests must be refused before the program is asked to stop a shard.
+        self.peer.serving.update(&self.core, self.began, &actions);
         actions.into_iter().for_each(|action| self.carry_out(action));
+        if ends {
+            self.on(Event::Leave);
+        }
     }
 
     fn carry_out(&mut self, action: Action) {
-        let duty = Arc::clone(&self.peer.duty);
+        let callbacks = Arc::clone(&self.peer.callbacks);
         match action {
             Action::Beat { seen_revision, .. } => self.beat(seen_revision),
             Action::Follow(known) => self.follow(known),
@@ -193,27 +236,20 @@ impl Running {
                 if let Some(abandoned) = self.preparing.remove(&shard) {
                     abandoned.store(true, Ordering::Release);
                 }
-                duty.abandon(&shard);
+                callbacks.abandon(&shard);
             }
             Action::Start { shard, token } => {
                 self.preparing.remove(&shard);
-                duty.start(&shard, token);
+                callbacks.start(&shard, token, &self.peer.serving);
             }
             Action::Stop { shard, token, why } => {
-                // Called now; only its end is waited for.
-                let stopped = catch_unwind(AssertUnwindSafe(|| duty.stop(&shard, token, why)));
+                let stopped = callbacks.stop(&shard, token, why);
                 self.work.spawn(async move {
-                    let ended = match stopped {
-                        Ok(stopped) => AssertUnwindSafe(stopped).catch_unwind().await,
-                        Err(panic) => Err(panic),
-                    };
-                    match ended {
-                        Ok(()) => Event::Stopped { shard },
-                        Err(_) => {
-                            tracing::error!(%shard, "stopping the shard panicked: whether work on it has ended is not known");
-                            Event::StopFailed { shard }
-                        }
+                    if stopped.await {
+                        return Event::Stopped { shard };
                     }
+                    tracing::error!(%shard, "cannot stop the shard: work on it may still be running");
+                    Event::StopFailed { shard }
                 });
             }
             Action::Acknowledge(acknowledgement) => self.acknowledge(acknowledgement),
@@ -221,7 +257,7 @@ impl Running {
     }
 
     fn prepare(&mut self, shard: ShardKey, begun: u64) {
-        let (duty, places) = (Arc::clone(&self.peer.duty), Arc::clone(&self.preparations));
+        let (callbacks, places) = (Arc::clone(&self.peer.callbacks), Arc::clone(&self.preparations));
         let owner = self.core.source(&shard).cloned();
         let abandoned = Arc::new(AtomicBool::new(false));
         self.preparing.insert(shard.clone(), Arc::clone(&abandoned));
@@ -235,20 +271,11 @@ impl Running {
                     ready: false,
                 };
             }
-            let ready = AssertUnwindSafe(async { duty.prepare_from(&shard, owner.as_ref()).await })
-                .catch_unwind()
-                .await;
-            let ready = match ready {
-                Ok(Ok(())) => true,
-                Ok(Err(why)) => {
-                    tracing::warn!(%shard, why, "the shard cannot be prepared; its move is given up");
-                    false
-                }
-                Err(_) => {
-                    tracing::error!(%shard, "preparing the shard panicked; its move is given up");
-                    false
-                }
-            };
+            let result = callbacks.prepare(&shard, owner).await;
+            if let Err(why) = &result {
+                tracing::warn!(%shard, why, "the shard cannot be prepared; its move is given up");
+            }
+            let ready = result.is_ok();
             Event::Prepared { shard, begun, ready }
         });
     }
@@ -265,6 +292,9 @@ impl Running {
             Condition::Busy => presence::Condition::Busy,
             Condition::Leaving => presence::Condition::Leaving,
         });
+        if condition == presence::Condition::Leaving {
+            self.core.renounce_affinity();
+        }
         let handing_over = condition == presence::Condition::HandingOver;
         let mut request = HeartbeatRequest {
             id: self.peer.id.clone(),
@@ -275,11 +305,11 @@ impl Running {
             seen_revision,
             ..HeartbeatRequest::default()
         };
-        self.peer.serving.held.read().meters.fill(&mut request, Instant::now());
+        self.peer.serving.fill_load(&mut request);
         // Before anything of it is sent: retries are part of it.
         let sent = self.began.elapsed();
         let answer = self.peer.wire.heartbeat(request);
-        let peer = self.peer.id.clone();
+        let (peer, contact) = (self.peer.id.clone(), self.contact.clone());
         self.work.spawn(async move {
             match answer.await {
                 Ok(answer) if handing_over && answer.hand_over_ended => Event::Leave,
@@ -296,6 +326,7 @@ impl Running {
                 }
                 Err(error) => {
                     tracing::info!(peer, %error, "a heartbeat was not answered");
+                    contact.send_modify(|contact| contact.last_error = Some(error.clone()));
                     if is_refusal(&error) {
                         Event::Refused
                     } else {

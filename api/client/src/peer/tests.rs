@@ -1,10 +1,13 @@
 //! The peer's rules, one by one; stories in which everything may be late or lost are in [`story`].
 
 mod epochs;
+mod fake_mesh;
 mod hand_over;
+mod member;
 mod meter;
 mod run;
 mod story;
+mod vectors;
 
 use std::time::Duration;
 
@@ -44,6 +47,11 @@ fn shard(owner: &str, epoch: u64) -> v1::Shard {
         }),
         ..v1::Shard::default()
     }
+}
+
+fn with_affinity(mut shard: v1::Shard) -> v1::Shard {
+    shard.set_ownership(v1::namespace::Ownership::Affinity);
+    shard
 }
 
 fn moving(owner: &str, epoch: u64, to: &str, step: Step, begun: u64) -> v1::Shard {

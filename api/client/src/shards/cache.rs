@@ -3,20 +3,23 @@
 //! `MKSHARDS`, the format's number, the payload's length, its SHA-256, the payload. Whatever does not read back is refused.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, HashMap},
     fs::{self, File, OpenOptions},
     io::{self, Write as _},
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 use aws_lc_rs::digest::{SHA256, digest};
+use bytes::Bytes;
 use prost::Message as _;
 use proto::v1;
-use statemachine::codec::Format;
 
-use super::table::{Count, View};
+use super::table::{Cell, Count, Located, View};
 
 const MAGIC: &[u8; 8] = b"MKSHARDS";
+/// The version of the file. A test compares it with the table of formats in the state machine.
+pub(super) const VERSION: u32 = 1;
 const HEAD: usize = 8 + 4 + 8 + 32;
 /// More than 200,000 shards take; a file that is larger is none of ours.
 const BYTES_MAX: u64 = 256 << 20;
@@ -43,10 +46,31 @@ pub(super) struct Saved {
     #[prost(message, repeated, tag = "7")]
     pub(super) counts: Vec<SavedCount>,
     #[prost(message, repeated, tag = "8")]
-    pub(super) shards: Vec<v1::Shard>,
+    shards: Vec<SavedShard>,
     /// Owners by id. Files of release 0.1.0 lack this field, and that release skips it.
     #[prost(btree_map = "string, message", tag = "9")]
     owners: BTreeMap<String, SavedOwner>,
+}
+
+/// The fields of `v1::Shard` that a map needs, under their tags. Names are `Bytes`, so decoding them does not allocate.
+#[derive(Clone, PartialEq, prost::Message)]
+struct SavedShard {
+    #[prost(bytes = "bytes", tag = "1")]
+    namespace: Bytes,
+    #[prost(uint32, tag = "2")]
+    shard: u32,
+    #[prost(bytes = "bytes", tag = "3")]
+    owner: Bytes,
+    #[prost(bytes = "bytes", repeated, tag = "4")]
+    replicas: Vec<Bytes>,
+    #[prost(enumeration = "v1::shard::Status", tag = "5")]
+    status: i32,
+    #[prost(message, optional, tag = "6")]
+    token: Option<v1::FencingToken>,
+    #[prost(uint64, tag = "13")]
+    created_revision: u64,
+    #[prost(uint64, tag = "14")]
+    changed_revision: u64,
 }
 
 /// The data that all shards of one owner share.
@@ -70,21 +94,21 @@ pub(super) struct SavedCount {
 impl Saved {
     /// What a view holds.
     pub(super) fn of(view: &View, mesh: &str, namespace: &str, token: &str, heard_ms: u64) -> Self {
-        let count = |(namespace, count): (std::sync::Arc<str>, Count)| SavedCount {
+        let count = |(namespace, count): (Arc<str>, Count)| SavedCount {
             namespace: namespace.to_string(),
             shards: count.shards,
             created: count.created,
         };
-        let shards = view.cells().into_iter().map(|cell| v1::Shard {
-            namespace: cell.namespace.to_string(),
+        let bytes = |name: &Arc<str>| Bytes::copy_from_slice(name.as_bytes());
+        let shards = view.cells().into_iter().map(|cell| SavedShard {
+            namespace: bytes(&cell.namespace),
             shard: cell.shard,
-            owner: cell.owner.as_deref().unwrap_or_default().to_owned(),
-            replicas: cell.replicas.iter().map(ToString::to_string).collect(),
+            owner: cell.owner.as_ref().map(bytes).unwrap_or_default(),
+            replicas: cell.replicas.iter().map(bytes).collect(),
             status: cell.status.into(),
             token: Some(view.token(&cell).into()),
             created_revision: cell.created_revision,
             changed_revision: cell.changed_revision,
-            ..v1::Shard::default()
         });
         let owners = view.owners().into_iter().map(|(id, endpoints)| {
             let endpoints = endpoints.to_vec();
@@ -106,12 +130,25 @@ impl Saved {
     /// The view that it was of.
     pub(super) fn view(&self) -> View {
         let mut view = View::restored(self.epoch, self.revision);
-        for shard in &self.shards {
-            let owner = self.owners.get(&shard.owner).cloned().unwrap_or_default();
-            view.put(v1::Shard {
-                owner_endpoints: owner.endpoints,
-                ..shard.clone()
+        let mut peers = HashMap::new();
+        let mut peer = |id| peers.entry(id).or_insert_with(|| self.peer(id)).clone();
+        for shards in self.shards.chunk_by(|one, next| one.namespace == next.namespace) {
+            let namespace: Arc<str> = String::from_utf8_lossy(&shards[0].namespace).into();
+            let entries = shards.iter().map(|shard| {
+                let (owner, endpoints) = peer(&shard.owner);
+                let cell = Cell {
+                    namespace: Arc::clone(&namespace),
+                    shard: shard.shard,
+                    owner: (!owner.is_empty()).then_some(owner),
+                    replicas: shard.replicas.iter().map(|id| peer(id).0).collect(),
+                    status: shard.status(),
+                    token: shard.token.into(),
+                    created_revision: shard.created_revision,
+                    changed_revision: shard.changed_revision,
+                };
+                Located::new(cell, endpoints)
             });
+            view.restore(Arc::clone(&namespace), entries);
         }
         for SavedCount {
             namespace,
@@ -125,11 +162,18 @@ impl Saved {
         view
     }
 
+    /// Returns a peer's id and endpoints.
+    fn peer(&self, id: &Bytes) -> (Arc<str>, Arc<[String]>) {
+        let id = String::from_utf8_lossy(id);
+        let owner = self.owners.get(&*id).cloned().unwrap_or_default();
+        (id.into(), owner.endpoints.into())
+    }
+
     pub(super) fn encode(&self) -> Vec<u8> {
         let payload = self.encode_to_vec();
         let mut bytes = Vec::with_capacity(HEAD + payload.len());
         bytes.extend_from_slice(MAGIC);
-        bytes.extend_from_slice(&u32::from(Format::ShardMap.version(1)).to_be_bytes());
+        bytes.extend_from_slice(&VERSION.to_be_bytes());
         bytes.extend_from_slice(&(payload.len() as u64).to_be_bytes());
         bytes.extend_from_slice(digest(&SHA256, &payload).as_ref());
         bytes.extend_from_slice(&payload);
@@ -148,8 +192,11 @@ impl Saved {
         let version = head[8..12]
             .iter()
             .fold(0_u64, |sum, byte| (sum << 8) | u64::from(*byte));
-        // An earlier version's payload is converted here.
-        Format::ShardMap.check(version).map_err(|error| error.to_string())?;
+        if version != u64::from(VERSION) {
+            return Err(format!(
+                "the map of shards has version {version}, and this program reads version {VERSION}: another release wrote it"
+            ));
+        }
         let length = head[12..20]
             .iter()
             .fold(0_u64, |sum, byte| (sum << 8) | u64::from(*byte));
@@ -166,7 +213,7 @@ impl Saved {
     }
 
     fn decode_payload(payload: &[u8]) -> Result<Self, prost::DecodeError> {
-        <Self as prost::Message>::decode(payload)
+        <Self as prost::Message>::decode(Bytes::copy_from_slice(payload))
     }
 }
 

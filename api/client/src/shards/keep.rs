@@ -9,25 +9,28 @@ use std::{
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
 use proto::v1::WatchShardsRequest;
-use tokio::{sync::watch, task::JoinHandle, time::Instant};
+use tokio::{
+    sync::{Notify, watch},
+    task::JoinHandle,
+    time::Instant,
+};
 
 use super::{
-    Known, Options, Standing,
+    Known, Options, Standing, Start,
     cache::{self, Saved},
-    follow::{Start, follow},
+    follow::follow,
+    freshness::{FRESH_FOR, Freshness},
     keeper::Keeper,
     table::View,
 };
 use crate::{Client, Error, Result};
 
-/// A node says every second that nothing was left out. After three the map counts as out of date.
-const FRESH_FOR: Duration = Duration::from_secs(3);
 /// How long the last write may take.
 const CLOSE_WITHIN: Duration = Duration::from_secs(10);
 
 /// A map, and the task that keeps it.
 pub(super) struct Kept {
-    shared: Arc<Shared>,
+    pub(super) shared: Arc<Shared>,
     task: Mutex<Option<JoinHandle<()>>>,
     /// Dropped or told: the task ends.
     stop: watch::Sender<bool>,
@@ -39,6 +42,9 @@ pub(super) struct Shared {
     pub(super) about: Mutex<About>,
     /// The revision that was reached by word of the mesh; none before.
     pub(super) reached: watch::Sender<Option<u64>>,
+    pub(super) freshness: Freshness,
+    /// Signalled if `view` or `about` may have changed.
+    pub(super) changed: Notify,
 }
 
 /// What is known of the map itself.
@@ -50,6 +56,8 @@ pub(super) struct About {
     pub(super) confirmed: bool,
     pub(super) older: u64,
     pub(super) trouble: Option<String>,
+    /// Set while the mesh refuses the watch's credential.
+    pub(super) refusal: Option<Error>,
     pub(super) cache_refused: Option<String>,
     pub(super) cache_unwritten: Option<String>,
 }
@@ -60,6 +68,8 @@ impl Shared {
             view: ArcSwap::from_pointee(view),
             about: Mutex::new(about),
             reached: watch::Sender::new(None),
+            freshness: Freshness::expired(),
+            changed: Notify::new(),
         })
     }
 }
@@ -112,6 +122,11 @@ impl Kept {
         let revision = view.revision();
         let shared = Shared::new(view, About::default());
         shared.reached.send_replace(Some(revision));
+        Self::reading(shared)
+    }
+
+    /// Returns a map that reads `shared` and has no task of its own.
+    pub(super) fn reading(shared: Arc<Shared>) -> Arc<Self> {
         Arc::new(Self {
             shared,
             task: Mutex::default(),

@@ -11,15 +11,15 @@ use tokio::{
     task::{JoinError, JoinHandle},
     time::Instant,
 };
+use tonic::Code;
 
 use super::{
-    Heard, Known, Options, Update,
+    Heard, Known, Options, Start, Update,
     cache::{self, Saved},
-    follow::Start,
     keep::{Shared, wall_ms},
     table::{Count, View},
 };
-use crate::{Client, Result};
+use crate::{Client, Error, Result};
 
 /// The shortest time between two writes of the file.
 pub(super) const WRITE_EVERY: Duration = Duration::from_secs(1);
@@ -62,6 +62,8 @@ pub(super) struct Keeper {
     /// The mesh, as the node said that is watched; before, as the file has it.
     known: Known,
     token: String,
+    /// True once the present stream has sent a snapshot or a progress message. Units before that may be old.
+    caught_up: bool,
     /// When to write the file, where it is out of date.
     write_at: Option<Instant>,
     writing: Option<JoinHandle<io::Result<()>>>,
@@ -90,6 +92,7 @@ impl Keeper {
             heard,
             known: start.known,
             token: start.token,
+            caught_up: false,
             write_at: None,
             writing: None,
             ask_at,
@@ -116,7 +119,9 @@ impl Keeper {
                 () = sleep_until(write_at) => self.write(),
                 () = sleep_until(ask_at) => self.count(),
             }
+            self.shared.changed.notify_waiters();
         }
+        self.shared.freshness.expire();
         self.end_counting();
         if self.writing.is_some() {
             let ended = end_of(&mut self.writing).await;
@@ -136,12 +141,24 @@ impl Keeper {
             Heard::Begun { mesh, epoch } => self.begun(Known { mesh, epoch }),
             Heard::Update { update, token } => self.take(update, token),
             Heard::Older(why) => {
-                let mut about = self.shared.about.lock();
-                about.older += 1;
-                about.trouble = Some(why);
+                self.shared.about.lock().older += 1;
+                self.interrupted(why, None);
             }
-            Heard::Broken(why) => self.trouble(why.to_string()),
+            Heard::Broken(why) => {
+                let is_refusal = matches!(why.status(), Code::Unauthenticated | Code::PermissionDenied);
+                self.interrupted(why.to_string(), is_refusal.then_some(why));
+            }
         }
+    }
+
+    fn interrupted(&mut self, reason: String, refusal: Option<Error>) {
+        self.caught_up = false;
+        self.shared.freshness.expire();
+        let mut about = self.shared.about.lock();
+        if about.trouble.is_none() || about.refusal.is_some() != refusal.is_some() {
+            tracing::warn!(reason, "shard map watch failed; retrying");
+        }
+        (about.trouble, about.refusal) = (Some(reason), refusal);
     }
 
     fn take(&mut self, update: Update, token: String) {
@@ -150,6 +167,7 @@ impl Keeper {
             Update::Revision { changes, .. } => changes.is_empty(),
             Update::Reached { .. } => true,
         };
+        self.caught_up |= !matches!(update, Update::Revision { .. });
         let mut view = View::clone(&self.shared.view.load());
         view.take(update);
         // Not before: what is known may be of a history that the mesh has left behind.
@@ -159,13 +177,16 @@ impl Keeper {
             self.ask_at = Some(Instant::now());
         }
         self.shared.view.store(Arc::new(view));
+        if self.caught_up {
+            self.shared.freshness.renew();
+        }
         self.token = token;
         self.write_within(if unchanged { WRITE_IDLE_EVERY } else { WRITE_EVERY });
         let mut about = self.shared.about.lock();
         about.heard = Some(Instant::now());
         about.heard_wall_ms = Some(wall_ms());
         about.confirmed = true;
-        about.trouble = None;
+        (about.trouble, about.refusal) = (None, None);
         drop(about);
         self.reach(revision);
     }
@@ -230,6 +251,8 @@ impl Keeper {
                 if view.made_at(&namespace) == self.asked_of {
                     view.learn(&namespace, count);
                     self.shared.view.store(Arc::new(view));
+                    // A file without the count locates no key.
+                    self.write_within(WRITE_EVERY);
                 }
             }
             Ok(Err(why)) => self.trouble(why.to_string()),
@@ -281,7 +304,11 @@ impl Keeper {
         if failed.is_some() {
             self.write_within(WRITE_EVERY);
         }
-        self.shared.about.lock().cache_unwritten = failed;
+        let mut about = self.shared.about.lock();
+        if let (None, Some(reason)) = (&about.cache_unwritten, &failed) {
+            tracing::warn!(reason, "cannot write the shard map file");
+        }
+        about.cache_unwritten = failed;
     }
 }
 

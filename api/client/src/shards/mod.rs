@@ -10,11 +10,14 @@
 mod cache;
 mod feed;
 mod follow;
+mod freshness;
 mod keep;
 mod keeper;
+mod resume;
 mod table;
+mod token;
 
-use std::{fmt, path::PathBuf, sync::Arc, time::Duration};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use proto::v1;
 use tokio::time::Instant;
@@ -22,46 +25,15 @@ use tokio::time::Instant;
 use crate::{Client, Result};
 
 pub use feed::{Change, Known, Update};
-pub use follow::Heard;
-pub(crate) use follow::{Start, follow};
+pub(crate) use follow::follow;
+pub use resume::Heard;
+pub(crate) use resume::Start;
+pub use statemachine_rules::hash::shard_of;
 pub use table::{Cell, Located, Miss};
+pub use token::Token;
 
 use keep::Kept;
 use table::View;
-
-/// The right to serve a shard. Tokens of one shard only grow; the mesh's epoch goes first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-pub struct Token {
-    /// The mesh's epoch: counts failovers.
-    pub mesh_epoch: u64,
-    /// The shard's epoch: counts its owners.
-    pub shard_epoch: u64,
-}
-
-impl fmt::Display for Token {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", self.mesh_epoch, self.shard_epoch)
-    }
-}
-
-impl From<Option<v1::FencingToken>> for Token {
-    fn from(token: Option<v1::FencingToken>) -> Self {
-        let token = token.unwrap_or_default();
-        Self {
-            mesh_epoch: token.mesh_epoch,
-            shard_epoch: token.shard_epoch,
-        }
-    }
-}
-
-impl From<Token> for v1::FencingToken {
-    fn from(token: Token) -> Self {
-        Self {
-            mesh_epoch: token.mesh_epoch,
-            shard_epoch: token.shard_epoch,
-        }
-    }
-}
 
 /// How a map stands to the mesh.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -177,6 +149,31 @@ impl ShardMap {
     /// As [`ShardMap::wait`].
     pub async fn reach(&self, revision: u64, within: Duration) -> Result<()> {
         self.kept.wait(revision, Instant::now() + within).await
+    }
+
+    /// Returns true if a node has recently confirmed that the map is complete.
+    pub(crate) fn is_current(&self) -> bool {
+        self.kept.shared.freshness.is_current()
+    }
+
+    /// Calls `check` now and after every change, until it returns a value. The caller sets the deadline.
+    pub(crate) async fn wait_for<T>(&self, check: impl Fn() -> Option<T>) -> T {
+        loop {
+            let changed = self.kept.shared.changed.notified();
+            if let Some(value) = check() {
+                return value;
+            }
+            changed.await;
+        }
+    }
+
+    /// Waits until the map has every shard of a namespace, or the mesh refuses the credential.
+    pub(crate) async fn wait_whole(&self, namespace: &str) -> Result<()> {
+        self.wait_for(|| match self.kept.view().is_whole(namespace) {
+            true => Some(Ok(())),
+            false => self.kept.shared.about.lock().refusal.clone().map(Err),
+        })
+        .await
     }
 
     /// Stops keeping it, and writes the file a last time.

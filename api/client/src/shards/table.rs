@@ -4,7 +4,7 @@ use std::{cmp::Ordering, collections::BTreeMap, fmt, sync::Arc};
 
 use imbl::{OrdMap, Vector};
 use proto::v1::{self, shard::Status};
-use statemachine::strategy::shard_of;
+use statemachine_rules::hash::shard_of;
 
 use super::{Change, Token, Update};
 
@@ -37,6 +37,11 @@ pub struct Located {
 }
 
 impl Located {
+    pub(super) fn new(cell: Cell, endpoints: Arc<[String]>) -> Self {
+        let cell = Arc::new(cell);
+        Self { cell, endpoints }
+    }
+
     /// The shard's number.
     pub fn shard(&self) -> u32 {
         self.cell.shard
@@ -140,6 +145,24 @@ impl View {
             revision,
             ..Self::default()
         }
+    }
+
+    /// Adds a namespace from a file in one pass. `entries` are in order of shard number.
+    pub(super) fn restore(&mut self, namespace: Arc<str>, entries: impl Iterator<Item = Located>) {
+        let cells = &mut self.tables.entry(namespace).or_default().cells;
+        for entry in entries {
+            while cells.len() < entry.shard() as usize {
+                cells.push_back(None);
+            }
+            cells.push_back(Some(entry));
+        }
+    }
+
+    /// Returns true if every key of a namespace can be located.
+    pub(super) fn is_whole(&self, namespace: &str) -> bool {
+        self.tables.get(namespace).is_some_and(|Table { count, cells, .. }| {
+            count.is_some_and(|count| count.shards as usize == cells.len()) && cells.iter().all(Option::is_some)
+        })
     }
 
     pub(super) fn epoch(&self) -> u64 {
@@ -271,10 +294,12 @@ impl View {
                 let before = std::mem::take(&mut self.tables);
                 self.peers.clear();
                 self.endpoints.clear();
+                // The first shard may raise the epoch, but all held shards belong to the epoch before the snapshot.
+                let held_epoch = self.epoch;
                 for shard in shards {
                     let held = before.get(shard.namespace.as_str());
                     let held = held.and_then(|table| table.cells.get(shard.shard as usize)?.clone());
-                    match held.filter(|held| is_older(&shard, &held.cell, self.epoch)) {
+                    match held.filter(|held| is_older(&shard, &held.cell, held_epoch)) {
                         Some(held) => {
                             self.refused_older += 1;
                             self.put_cell(held);
@@ -295,7 +320,7 @@ impl View {
         }
     }
 
-    pub(super) fn put(&mut self, shard: v1::Shard) {
+    fn put(&mut self, shard: v1::Shard) {
         let table = self.tables.get(shard.namespace.as_str());
         let held = table.and_then(|table| table.cells.get(shard.shard as usize)?.as_ref());
         let of_before = Token::from(shard.token).mesh_epoch < self.epoch;

@@ -2,6 +2,8 @@
 
 mod endpoints;
 mod keeper;
+mod router;
+mod vectors;
 
 use proptest::prelude::*;
 use proto::v1::{self, audit_record, shard::Status, watch_message};
@@ -307,6 +309,31 @@ fn what_was_written_reads_back_and_nothing_else_does() {
     assert!(Saved::decode(&[whole, vec![0]].concat()).is_err());
     let beside: Vec<_> = std::fs::read_dir(directory.path()).unwrap().collect();
     assert_eq!(beside.len(), 1, "nothing is left beside it: {beside:?}");
+}
+
+#[test]
+fn the_file_keeps_the_released_format() {
+    /// The shards of a file, as release 0.1.0 declares them.
+    #[derive(prost::Message)]
+    struct Released {
+        #[prost(message, repeated, tag = "8")]
+        shards: Vec<v1::Shard>,
+    }
+    assert_eq!(
+        cache::VERSION,
+        u32::from(statemachine::codec::Format::ShardMap.version(1))
+    );
+    let shards = vec![
+        shard("carts", 2, "", 3, 11),
+        shard("orders", 0, "a", 4, 12),
+        shard("orders", 5, "b", 5, 13),
+    ];
+    let bytes = prost::Message::encode_to_vec(&Released { shards: shards.clone() });
+    let view = <Saved as prost::Message>::decode(&bytes[..]).unwrap().view();
+    assert_eq!(view.shard("carts", 2).unwrap().owner(), None);
+    assert_eq!(owner(&view, 5).as_deref(), Some("b"));
+    let bytes = prost::Message::encode_to_vec(&Saved::of(&view, "mesh", "", "token", 1));
+    assert_eq!(<Released as prost::Message>::decode(&bytes[..]).unwrap().shards, shards);
 }
 
 proptest! {

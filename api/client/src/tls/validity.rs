@@ -3,19 +3,11 @@
 use std::ops::RangeInclusive;
 
 use api_input::validity::{expired, not_yet_valid};
-use rustls_pki_types::{CertificateDer, UnixTime};
+use rustls_pki_types::UnixTime;
 
 use crate::{ConnectError, Error};
 
 const SERVER_CERTIFICATE: &str = "the node's certificate";
-
-/// Returns the period in which a certificate is valid, in seconds since 1970.
-pub(super) fn period(certificate: &CertificateDer<'_>) -> Option<RangeInclusive<u64>> {
-    let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
-    let ends = [parsed.validity().not_before, parsed.validity().not_after];
-    let [start, end] = ends.map(|time| u64::try_from(time.timestamp()).unwrap_or(0));
-    Some(start..=end)
-}
 
 /// Returns `expired on …` or `is not valid before …`, if the present time is outside `period`.
 pub(super) fn describe_lapse(period: &RangeInclusive<u64>) -> Option<String> {

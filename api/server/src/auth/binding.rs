@@ -122,11 +122,13 @@ impl Bindings {
             "" => uri,
             subject => subject,
         };
-        let Grant { scope, peer } = Grant::of(&self.mesh, subject, found.scopes.iter().copied())?;
+        let Grant { scope, peer, service } = Grant::of(&self.mesh, subject, found.scopes.iter().copied())?;
         Ok(Some(Arc::new(Principal {
             subject: subject.to_owned(),
             scope,
             peer,
+            service,
+            secret_hash: None,
             proof: Proof::Certificate,
             issued_s,
             expires_s,

@@ -13,7 +13,7 @@ use crate::Error;
 /// `invalid_argument`, naming the header.
 pub(crate) fn check(proof: Proof, head: &Head) -> Result<(), Error> {
     match proof {
-        Proof::Jwt => return Ok(()),
+        Proof::Jwt | Proof::PeerSecret => return Ok(()),
         Proof::Certificate | Proof::Loopback | Proof::Session => {}
     }
     let foreign = |field: &str, what: &str| {

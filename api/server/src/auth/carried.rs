@@ -37,7 +37,7 @@ pub trait ClientCertificates: Send + Sync + 'static {
 /// another cluster is still a member there. Tokens and sessions are secrets of the caller.
 pub(crate) fn crosses_clusters(proof: Proof) -> bool {
     match proof {
-        Proof::Jwt | Proof::Session => true,
+        Proof::Jwt | Proof::Session | Proof::PeerSecret => true,
         Proof::Certificate | Proof::Loopback => false,
     }
 }
@@ -55,7 +55,7 @@ pub(crate) fn credential(proof: Proof, headers: &HeaderMap) -> Option<Vec<u8>> {
     match proof {
         Proof::Jwt => Some(headers.get(header::AUTHORIZATION)?.as_bytes().to_vec()),
         Proof::Certificate => Some([CERTIFICATE_SCHEME, headers.get(CERTIFICATE)?.as_bytes()].concat()),
-        Proof::Loopback | Proof::Session => None,
+        Proof::Loopback | Proof::Session | Proof::PeerSecret => None,
     }
 }
 
@@ -87,7 +87,7 @@ impl Authenticator {
                 self.carried_certificate(chain.as_bytes(), said.expires_s, now_s)
             }
             Proof::Loopback => rules.loopback.clone().ok_or_else(missing),
-            Proof::Session => Err(missing()),
+            Proof::Session | Proof::PeerSecret => Err(missing()),
         }
     }
 

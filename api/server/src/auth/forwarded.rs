@@ -86,7 +86,9 @@ impl Forwarded {
                 scope,
                 peer,
                 proof: Proof::parse(&form.proof)?,
-                // The receiver reads it from the forwarded credential.
+                // The receiver reads these three from the forwarded credential.
+                service: None,
+                secret_hash: None,
                 issued_s: None,
                 expires_s: form.expires_s,
                 session: form.session.map(std::borrow::Cow::into_owned),

@@ -1,6 +1,6 @@
 //! The names that this mesh writes into certificates.
 
-use statemachine::{ClusterId, MeshId, NodeId, PeerId};
+use statemachine::{ClusterId, MeshId, NodeId, PeerId, ServiceId};
 
 /// A member node, as its certificate names it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,6 +40,12 @@ pub fn node_identity(uri: &str) -> Option<NodeIdentity> {
 pub fn peer_identity(mesh: &MeshId, uri: &str) -> Option<PeerId> {
     let path = uri.strip_prefix("spiffe://")?.strip_prefix(mesh.as_str())?;
     PeerId::new(path.strip_prefix("/peer/")?).ok()
+}
+
+/// Parses `spiffe://<mesh>/service/<id>` for this mesh.
+pub(super) fn service_identity(mesh: &MeshId, uri: &str) -> Option<ServiceId> {
+    let path = uri.strip_prefix("spiffe://")?.strip_prefix(mesh.as_str())?;
+    ServiceId::new(path.strip_prefix("/service/")?).ok()
 }
 
 #[cfg(test)]

@@ -217,7 +217,7 @@ impl Verifier {
             return Err(unauthenticated("subjects that start with `system:` are the nodes' own"));
         }
         let scopes = scopes(&claims.scope);
-        let Grant { scope, peer } = Grant::of(&self.mesh, &subject, scopes).map_err(unauthenticated)?;
+        let Grant { scope, peer, service } = Grant::of(&self.mesh, &subject, scopes).map_err(unauthenticated)?;
         // A time after the expiry, such as one in milliseconds, would escape every revocation.
         // The choice must not depend on the clock, or a revoked token could become valid again.
         let issued_s = [Time::deserialize(&claims.iat).ok(), claims.nbf]
@@ -228,6 +228,8 @@ impl Verifier {
         Ok(Principal {
             scope,
             peer,
+            service,
+            secret_hash: None,
             subject,
             proof: Proof::Jwt,
             issued_s,

@@ -14,6 +14,7 @@ mod grant;
 mod identity;
 mod jwks;
 mod jwt;
+pub(crate) mod peer_secret;
 pub(crate) mod revocation;
 pub(crate) mod session;
 
@@ -26,7 +27,7 @@ use arc_swap::ArcSwap;
 use http::{HeaderMap, header};
 use proto::{codes::Code, methods::Scope};
 use raft::env::{ConnInfo, PeerIdentity};
-use statemachine::{ClusterId, MeshId, PeerId};
+use statemachine::{ClusterId, Hash, MeshId, PeerId, ServiceId};
 
 pub use self::{
     binding::{Binding, InvalidBinding},
@@ -47,10 +48,12 @@ pub enum Proof {
     Loopback,
     /// A browser's cookie, which a token was traded for.
     Session,
+    /// The secret that a peer received when it joined.
+    PeerSecret,
 }
 
 impl Proof {
-    /// `jwt`, `certificate`, `loopback` or `session`.
+    /// `jwt`, `certificate`, `loopback`, `session` or `peer_secret`.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -58,15 +61,22 @@ impl Proof {
             Self::Certificate => "certificate",
             Self::Loopback => "loopback",
             Self::Session => "session",
+            Self::PeerSecret => "peer_secret",
         }
     }
 
     /// The proof of that name.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        [Self::Jwt, Self::Certificate, Self::Loopback, Self::Session]
-            .into_iter()
-            .find(|proof| proof.as_str() == text)
+        [
+            Self::Jwt,
+            Self::Certificate,
+            Self::Loopback,
+            Self::Session,
+            Self::PeerSecret,
+        ]
+        .into_iter()
+        .find(|proof| proof.as_str() == text)
     }
 }
 
@@ -79,6 +89,10 @@ pub struct Principal {
     pub scope: Option<Scope>,
     /// The peer that the caller is, with `mesh.peer`; absent for everybody else.
     pub peer: Option<PeerId>,
+    /// The service that the caller may join, with `mesh.join`.
+    pub service: Option<ServiceId>,
+    /// The hash of the caller's peer secret. It identifies one process among those that have used the peer's name.
+    pub secret_hash: Option<Hash>,
     /// How the caller proved it.
     pub proof: Proof,
     /// The issue time of the token or certificate, in seconds since 1970, if it is known.
@@ -96,6 +110,7 @@ impl Principal {
         match scope {
             // Beside the ladder: who is no peer cannot speak as one, whatever else they may do.
             Scope::Peer => self.peer.is_some(),
+            Scope::Join => self.service.is_some() || self.holds(Scope::Admin),
             Scope::Read | Scope::Observe | Scope::Operate | Scope::Admin => {
                 self.scope.is_some_and(|held| held >= scope)
             }
@@ -107,19 +122,25 @@ impl Principal {
         if self.holds(scope) {
             return Ok(());
         }
-        let held = match (self.scope, &self.peer) {
-            (Some(held), None) => format!("`{}` holds {held}", self.subject),
-            (Some(held), Some(_)) => format!("`{}` holds {held} and mesh.peer", self.subject),
-            (None, Some(_)) => format!("`{}` holds mesh.peer", self.subject),
+        let held = match (self.scope, self.bound_scope()) {
+            (Some(held), None) | (None, Some(held)) => format!("`{}` holds {held}", self.subject),
+            (Some(held), Some(bound)) => format!("`{}` holds {held} and {bound}", self.subject),
             (None, None) => format!("`{}` holds none", self.subject),
         };
         Err(Error::scope_missing(scope, &held))
     }
 
+    /// Returns `mesh.peer` or `mesh.join` if the credential is bound to a peer or a service.
+    fn bound_scope(&self) -> Option<Scope> {
+        let join = self.service.as_ref().map(|_| Scope::Join);
+        self.peer.as_ref().map(|_| Scope::Peer).or(join)
+    }
+
     /// Every scope held, lower ones included.
     #[must_use]
     pub fn scopes(&self) -> Vec<&'static str> {
-        std::iter::once(Scope::Peer)
+        self.bound_scope()
+            .into_iter()
             .chain(Scope::LADDER)
             .filter(|scope| self.holds(*scope))
             .map(Scope::as_str)
@@ -200,6 +221,7 @@ impl Authenticator {
     pub(crate) fn needs_signature_check(&self, headers: &HeaderMap, now_s: u64) -> bool {
         let value = headers.get(header::AUTHORIZATION);
         let token = value.and_then(|value| bearer_token(value.as_bytes()));
+        let token = token.filter(|token| !token.starts_with(peer_secret::PREFIX.as_bytes()));
         token.is_some_and(|token| self.rules.load().verified.get(token, now_s).is_none())
     }
 
@@ -239,6 +261,8 @@ impl Rules {
                     subject: "loopback".to_owned(),
                     scope: Some(Scope::Admin),
                     peer: None,
+                    service: None,
+                    secret_hash: None,
                     proof: Proof::Loopback,
                     issued_s: None,
                     expires_s: None,

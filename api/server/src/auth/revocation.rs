@@ -4,10 +4,11 @@ use api_input::validity::date;
 use proto::codes::Code;
 use statemachine::{Hash, MeshState};
 
-use super::{Principal, Proof};
+use super::{Principal, Proof, peer_secret};
 use crate::Error;
 
-/// Refuses a revoked credential or an ended session with `credential_expired`. It costs one lookup in memory.
+/// Refuses a revoked credential or an ended session with `credential_expired`, and an ended peer secret with
+/// `unauthenticated`. It reads only memory.
 pub(crate) fn check(mesh: &MeshState, principal: &Principal) -> Result<(), Error> {
     let (credential, cure) = match principal.proof {
         Proof::Jwt => ("token", "get a new token whose `iat` is that time or later"),
@@ -17,6 +18,7 @@ pub(crate) fn check(mesh: &MeshState, principal: &Principal) -> Result<(), Error
         ),
         // A revocation deletes the subject's sessions.
         Proof::Session => return check_session(mesh, principal),
+        Proof::PeerSecret => return peer_secret::check(mesh, principal),
         Proof::Loopback => return Ok(()),
     };
     let revocation = mesh.revocation(&principal.subject);

@@ -116,8 +116,8 @@ pub(crate) fn check_csrf(headers: &HeaderMap) -> Result<(), Error> {
 /// What a scope is called in a session's record.
 pub(crate) fn held(scope: Option<Scope>) -> Held {
     match scope {
-        // What a peer holds beside the ladder, no session does.
-        None | Some(Scope::Peer) => Held::Nothing,
+        // A session holds only scopes of the ladder.
+        None | Some(Scope::Peer | Scope::Join) => Held::Nothing,
         Some(Scope::Read) => Held::Read,
         Some(Scope::Observe) => Held::Observe,
         Some(Scope::Operate) => Held::Operate,
@@ -147,6 +147,8 @@ pub(crate) fn principal(session: &Session, now_ms: u64) -> Result<Arc<Principal>
         subject: session.subject.clone(),
         scope: scope(session.held),
         peer: None,
+        service: None,
+        secret_hash: None,
         proof: Proof::Session,
         issued_s: None,
         expires_s: Some(session.expires_ms / 1000),

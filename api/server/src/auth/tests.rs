@@ -556,6 +556,8 @@ fn forwarded() -> Forwarded {
             subject: "älice \"x\"".into(),
             scope: Some(Scope::Operate),
             peer: Some(PeerId::new("p1").unwrap()),
+            service: None,
+            secret_hash: None,
             proof: Proof::Jwt,
             issued_s: None,
             expires_s: Some(7),

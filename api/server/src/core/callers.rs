@@ -2,16 +2,18 @@
 
 use std::{sync::Arc, time::Duration};
 
-use proto::methods::Scope;
+use proto::{codes::Code, methods::Scope};
 use raft::Consistency;
-use statemachine::{Origin, Refusal, Role, State};
+use statemachine::{MeshState, Origin, PeerId, Refusal, Role, State, record::Namespace};
 use tokio::time::Instant;
 
 use super::Core;
 use crate::{
     Error,
     auth::{
-        NodeIdentity, Principal, revocation,
+        NodeIdentity, Principal,
+        peer_secret::{self, PeerSecret},
+        revocation,
         session::{self, Secret},
     },
     call::{AuditSource, Call},
@@ -20,8 +22,11 @@ use crate::{
 /// The feature level from which on a forwarded request carries its caller's credential.
 const CREDENTIALS_LEVEL: u32 = 3;
 
-/// How long a node that does not know a session waits to hear whether there is one.
+/// How long a node that does not know a session or a peer secret waits for the current state.
 const KNOWN_WITHIN: Duration = Duration::from_secs(2);
+
+/// Time for a standby cluster to receive a join. It is short because a heartbeat may be waiting.
+const JOIN_REPLICATED_WITHIN: Duration = Duration::from_millis(250);
 
 impl Core {
     /// The member that a connection comes from: a node of the current membership, learners included, that was not
@@ -97,6 +102,87 @@ impl Core {
             }
         };
         session::principal(&session, self.clock.wall_ms())
+    }
+
+    /// Returns the principal of a peer secret.
+    ///
+    /// # Errors
+    /// `unauthenticated` makes a peer drop its shards, so it needs a linearizable read in the active cluster. If this node
+    /// cannot make one, the error is retryable.
+    pub(crate) async fn joined_peer(&self, secret: &PeerSecret) -> Result<Arc<Principal>, Error> {
+        let principal = Arc::new(secret.claimed_principal(self.mesh()));
+        let is_valid = |state: &State| peer_secret::check(&state.mesh, &principal).is_ok();
+        if is_valid(self.handle.view().state()) {
+            return Ok(principal);
+        }
+        let _permit = self.permits.anonymous()?;
+        if self.is_standby() {
+            let view = self.wait_for(Instant::now() + JOIN_REPLICATED_WITHIN, is_valid).await;
+            if is_valid(view.state()) {
+                return Ok(principal);
+            }
+        }
+        let current = self.handle.read_active(Instant::now() + KNOWN_WITHIN).await?;
+        let Some(view) = current.ok().filter(|view| view.state().role() == Role::Active) else {
+            // The usual refusal lists the active cluster's addresses, which are only for authenticated callers.
+            return Err(Error::new(
+                Code::NotActive,
+                "cannot check the peer secret: this cluster is not active",
+            )
+            .hint("send the request to the active cluster")
+            .with(|problem| problem.unchanged = true));
+        };
+        peer_secret::check(&view.state().mesh, &principal)?;
+        Ok(principal)
+    }
+
+    /// Returns the peer that a request names, if it is the caller. A refusal is audited.
+    pub(crate) fn calling_peer(&self, call: &Call, named: &str) -> Result<PeerId, Error> {
+        let named = PeerId::new(named).map_err(|error| Error::invalid("id", error.to_string()))?;
+        let held = match &call.principal.peer {
+            Some(peer) if *peer == named => return Ok(named),
+            Some(peer) => format!("`{}` is peer {peer}, not {named}", call.principal.subject),
+            None => format!("`{}` is no peer", call.principal.subject),
+        };
+        let error = Error::scope_missing(Scope::Peer, &held)
+            .hint("a peer speaks for itself alone: use the credential of the peer that the call names");
+        Err(self.deny(call, format!("peer/{named}"), error))
+    }
+
+    /// Checks that the caller is the process that holds its peer's name. For a joined peer, only the current secret counts.
+    pub(crate) fn check_holds_name(&self, call: &Call, mesh: &MeshState) -> Result<(), Error> {
+        if call.principal.secret_hash.is_some() {
+            return peer_secret::check(mesh, &call.principal);
+        }
+        match call.principal.peer.as_ref().and_then(|id| mesh.peer(id)) {
+            Some(peer) if peer.joined.is_some() => Err(self.deny_without_secret(call, &peer.id)),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Audits and returns the refusal of a token or certificate in a call that needs the peer's secret.
+    pub(crate) fn deny_without_secret(&self, call: &Call, peer: &PeerId) -> Error {
+        let error = Error::scope_missing(
+            Scope::Peer,
+            &format!("the caller did not send the secret of peer {peer}"),
+        )
+        .hint(
+            "a joined peer uses the secret that `JoinPeer` returned; a registered peer needs its own name, \
+                 and is removed with `mesh peers deregister`",
+        );
+        self.deny(call, format!("peer/{peer}"), error)
+    }
+
+    /// Confines a caller with only `mesh.join` to the namespaces of its service. A refusal is audited.
+    pub(crate) fn may_read(&self, call: &Call, namespace: &Namespace) -> Result<(), Error> {
+        let allowed = call.principal.require_for(call.method.scope, namespace);
+        allowed.map_err(|error| self.deny(call, format!("namespace/{}", namespace.id), error))
+    }
+
+    /// Audits the refusal of a call, and returns its error.
+    pub(crate) fn deny(&self, call: &Call, target: String, error: Error) -> Error {
+        self.note_refusal(call.audit_source(), &call.method.action, target, &error);
+        error
     }
 
     /// Refuses a caller whose credential is revoked or whose session has ended, by this node's state.

@@ -17,46 +17,29 @@ pub(crate) struct RateLimiter {
     each: Duration,
     per_second: u64,
     burst: u32,
-    /// When each bucket is full again (the generic cell rate algorithm of ITU-T I.371: one time says it all).
+    buckets: Buckets,
+}
+
+/// Token buckets by key, whose rate may change between calls.
+#[derive(Default)]
+pub(crate) struct Buckets {
+    /// The time at which each bucket is full again (the generic cell rate algorithm of ITU-T I.371).
     full_at: Mutex<HashMap<String, Instant>>,
 }
 
-impl RateLimiter {
-    pub(crate) fn new(limits: &Limits) -> Self {
-        Self::with_rate(limits.requests_per_second_max, limits.requests_burst_max)
-    }
-
-    /// Returns a limiter with this rate for each key. A rate of 0 means no limit.
-    pub(super) fn with_rate(per_second: u64, burst: u32) -> Self {
-        Self {
-            each: Duration::from_nanos(1_000_000_000_u64.checked_div(per_second).unwrap_or(0)),
-            per_second,
-            burst: burst.max(1),
-            full_at: Mutex::new(HashMap::new()),
-        }
-    }
-
-    /// Takes one request out of a principal's bucket.
-    ///
-    /// # Errors
-    /// `rate_limited`, saying when there is one again.
-    pub(crate) fn take(&self, principal: &str, now: Instant) -> Result<(), Error> {
-        self.try_take(principal, now)
-            .map_err(|wait| self.refusal(principal, wait))
-    }
-
-    /// Takes one token from a key's bucket, or returns the time until it has one.
-    pub(super) fn try_take(&self, key: &str, now: Instant) -> Result<(), Duration> {
-        if self.each.is_zero() {
+impl Buckets {
+    /// Takes one token from a bucket that holds `burst` and gains one per `each`, or returns the time until it has one.
+    pub(crate) fn try_take(&self, key: &str, each: Duration, burst: u32, now: Instant) -> Result<(), Duration> {
+        if each.is_zero() {
             return Ok(());
         }
-        let size = self.each.saturating_mul(self.burst);
+        let size = each.saturating_mul(burst);
         let mut all = self.full_at.lock();
         let full_at = match all.get(key) {
             Some(full_at) => (*full_at).max(now),
             None => now,
         };
-        let taken = full_at + self.each;
+        let taken = full_at + each;
         let over = taken.saturating_duration_since(now + size);
         if !over.is_zero() {
             return Err(over);
@@ -75,10 +58,40 @@ impl RateLimiter {
         }
         Ok(())
     }
+}
+
+impl RateLimiter {
+    pub(crate) fn new(limits: &Limits) -> Self {
+        Self::with_rate(limits.requests_per_second_max, limits.requests_burst_max)
+    }
+
+    /// Returns a limiter with this rate for each key. A rate of 0 means no limit.
+    pub(super) fn with_rate(per_second: u64, burst: u32) -> Self {
+        Self {
+            each: Duration::from_nanos(1_000_000_000_u64.checked_div(per_second).unwrap_or(0)),
+            per_second,
+            burst: burst.max(1),
+            buckets: Buckets::default(),
+        }
+    }
+
+    /// Takes one request out of a principal's bucket.
+    ///
+    /// # Errors
+    /// `rate_limited`, saying when there is one again.
+    pub(crate) fn take(&self, principal: &str, now: Instant) -> Result<(), Error> {
+        self.try_take(principal, now)
+            .map_err(|wait| self.refusal(principal, wait))
+    }
+
+    /// Takes one token from a key's bucket, or returns the time until it has one.
+    pub(super) fn try_take(&self, key: &str, now: Instant) -> Result<(), Duration> {
+        self.buckets.try_take(key, self.each, self.burst, now)
+    }
 
     /// Returns a token that [`Self::try_take`] took.
     pub(super) fn refund(&self, key: &str) {
-        if let Some(full_at) = self.full_at.lock().get_mut(key) {
+        if let Some(full_at) = self.buckets.full_at.lock().get_mut(key) {
             *full_at = full_at.checked_sub(self.each).unwrap_or(*full_at);
         }
     }
@@ -136,13 +149,13 @@ mod tests {
     fn no_limit_counts_nobody_and_memory_is_bounded() {
         let (none, start) = (rates(0, 1), Instant::now());
         (0..1_000).for_each(|_| none.take("a", start).unwrap());
-        assert!(none.full_at.lock().is_empty());
+        assert!(none.buckets.full_at.lock().is_empty());
         let some = rates(1_000, 1);
         for one in 0..=PRINCIPALS_MAX {
             some.take(&one.to_string(), start).unwrap();
         }
-        assert_eq!(some.full_at.lock().len(), PRINCIPALS_MAX);
+        assert_eq!(some.buckets.full_at.lock().len(), PRINCIPALS_MAX);
         some.take("new", start + Duration::from_secs(1)).unwrap();
-        assert_eq!(some.full_at.lock().len(), 1);
+        assert_eq!(some.buckets.full_at.lock().len(), 1);
     }
 }

@@ -54,6 +54,8 @@ macro_rules! mutations {
 
 mutations! {
     RegisterPeerRequest,
+    JoinPeerRequest,
+    LeavePeerRequest,
     PatchPeerRequest,
     DeregisterPeerRequest,
     CordonPeerRequest,

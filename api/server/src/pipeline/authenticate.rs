@@ -9,7 +9,7 @@ use raft::env::{ConnInfo, PeerIdentity};
 use super::{Pipeline, access_log::Exchange};
 use crate::{
     Error,
-    auth::{Principal, Proof, carried, forwarded, session::Secret},
+    auth::{Principal, Proof, carried, forwarded, peer_secret::PeerSecret, session::Secret},
 };
 
 /// The authenticated sender of a request.
@@ -88,9 +88,16 @@ impl Pipeline {
             true => None,
             false => Secret::of(&head.headers)?,
         };
-        let principal = match secret {
-            Some(secret) => self.core.in_session(&secret).await?,
-            None => self.core.auth.principal(conn, &head.headers, now_s)?,
+        let principal = match (secret, PeerSecret::of(&head.headers)?) {
+            (Some(secret), _) => self.core.in_session(&secret).await?,
+            (None, Some(secret)) => {
+                // A region that was founded anew must not declare the secrets of the original mesh invalid.
+                if let Some(method) = exchange.method {
+                    self.check_root(method, &head.headers)?;
+                }
+                self.core.joined_peer(&secret).await?
+            }
+            (None, None) => self.core.auth.principal(conn, &head.headers, now_s)?,
         };
         self.core.check_not_revoked(&principal)?;
         Ok(Caller {
@@ -109,6 +116,9 @@ impl Pipeline {
             && let Some(secret) = Secret::of(&head.headers)?
         {
             return self.core.in_session(&secret).await;
+        }
+        if let Some(secret) = PeerSecret::of(&head.headers)? {
+            return self.core.joined_peer(&secret).await;
         }
         self.core.auth.carried(said, &head.headers, now_s)
     }

@@ -100,7 +100,7 @@ impl Pipeline {
     }
 
     /// Refuses a request for the active cluster of another mesh. A region that was founded anew has the same name and keys.
-    fn check_root(&self, method: &Method, headers: &HeaderMap) -> Result<(), Error> {
+    pub(super) fn check_root(&self, method: &Method, headers: &HeaderMap) -> Result<(), Error> {
         let Some(expected) = headers::text(headers, names::ROOT_TIMELINE)? else {
             return Ok(());
         };

@@ -12,7 +12,12 @@ use tonic::body::Body;
 
 use super::{Pipeline, authenticate::Hop, context::RequestContext, forwarder::Destination};
 use crate::{
-    Error, auth::Proof, core::routing::is_failover, error::CODE, services::rebalance::REBALANCER_LEVEL, wire::headers,
+    Error,
+    auth::Proof,
+    core::routing::is_failover,
+    error::CODE,
+    services::{join::JOIN_LEVEL, rebalance::REBALANCER_LEVEL},
+    wire::headers,
 };
 
 /// How long a request that the leader has refused to look at waits for another leader.
@@ -71,6 +76,9 @@ impl Pipeline {
         {
             return Ok(Route::Local);
         }
+        if method.service == "JoinService" && self.core.handle.view().state().mesh.feature_level() < JOIN_LEVEL {
+            return Ok(Route::Local);
+        }
         // What the leader alone can tell is fetched from it. What is said to it goes there by itself, unless asked.
         if method.leader && (forward || method.http.verb == HttpVerb::Get) {
             return Ok(Route::Forward);
@@ -79,8 +87,11 @@ impl Pipeline {
         if method.mutation && (forward || caller.principal.proof == Proof::Session) {
             return Ok(Route::Forward);
         }
-        // Every node serves dry runs, but only the leader has the load reports that these are planned from.
-        if matches!(method.action.as_str(), "rebalance.plan" | "namespaces.reshape") {
+        // Every node serves dry runs, but only the leader has the load reports and leases that these depend on.
+        if matches!(
+            method.action.as_str(),
+            "rebalance.plan" | "namespaces.reshape" | "peers.join"
+        ) {
             return Ok(Route::ForwardDryRun);
         }
         // Only the leader is in contact with the other clusters.

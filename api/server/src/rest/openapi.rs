@@ -40,7 +40,8 @@ pub fn document() -> Value {
             "securitySchemes": {
                 "token": { "type": "http", "scheme": "bearer", "bearerFormat": "JWT",
                     "description": "Its `scope` claim holds `mesh.read`, `mesh.observe`, `mesh.operate` or `mesh.admin`; \
-                                    higher ones include lower ones." },
+                                    higher ones include lower ones. `mesh.join` and `mesh.peer` are bound to one service or peer. \
+                                    A joined peer sends its secret instead of a JWT." },
                 "certificate": { "type": "mutualTLS" },
             },
             "headers": response_headers(),

@@ -239,7 +239,7 @@ pub(crate) fn grpc_request(method: &'static Method, head: Head, message: &[u8]) 
 /// The kind of record that a method works on, as in `peer/p1`.
 pub(crate) fn kind_of(method: &Method) -> Option<&'static str> {
     match method.service.as_str() {
-        "PeerService" => Some("peer"),
+        "PeerService" | "JoinService" => Some("peer"),
         "OperationService" => Some("operation"),
         "ApprovalService" => Some("approval"),
         "NamespaceService" => Some("namespace"),

@@ -268,7 +268,7 @@ fn shown(principal: &Principal, secret: &Secret, expires_ms: u64) -> v1::Session
 }
 
 /// Keeps an answer out of every cache.
-fn private<A>(response: Response<A>) -> Response<A> {
+pub(super) fn private<A>(response: Response<A>) -> Response<A> {
     let (metadata, message, extensions) = response.into_parts();
     let mut headers = metadata.into_headers();
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));

@@ -10,10 +10,11 @@ use proto::{
         auth_service_server::AuthServiceServer, backup_service_server::BackupServiceServer,
         cluster_descriptor_service_server::ClusterDescriptorServiceServer,
         cluster_service_server::ClusterServiceServer, config_service_server::ConfigServiceServer,
-        namespace_service_server::NamespaceServiceServer, node_service_server::NodeServiceServer,
-        operation_service_server::OperationServiceServer, peer_service_server::PeerServiceServer,
-        presence_service_server::PresenceServiceServer, rebalance_service_server::RebalanceServiceServer,
-        replication_service_server::ReplicationServiceServer, shard_service_server::ShardServiceServer,
+        join_service_server::JoinServiceServer, namespace_service_server::NamespaceServiceServer,
+        node_service_server::NodeServiceServer, operation_service_server::OperationServiceServer,
+        peer_service_server::PeerServiceServer, presence_service_server::PresenceServiceServer,
+        rebalance_service_server::RebalanceServiceServer, replication_service_server::ReplicationServiceServer,
+        shard_service_server::ShardServiceServer,
     },
 };
 use tonic::{Status, body::Body, server::NamedService};
@@ -40,6 +41,7 @@ pub(crate) enum ServiceId {
     Namespaces,
     Shards,
     Presence,
+    Join,
     Rebalance,
     Replication,
     Config,
@@ -68,6 +70,7 @@ impl ServiceId {
             "meshkit.v1.NamespaceService" => Some(Self::Namespaces),
             "meshkit.v1.ShardService" => Some(Self::Shards),
             "meshkit.v1.PresenceService" => Some(Self::Presence),
+            "meshkit.v1.JoinService" => Some(Self::Join),
             "meshkit.v1.RebalanceService" => Some(Self::Rebalance),
             "meshkit.v1.ReplicationService" => Some(Self::Replication),
             "meshkit.v1.ConfigService" => Some(Self::Config),
@@ -95,6 +98,7 @@ pub(crate) struct Services {
     namespaces: NamespaceServiceServer<services::Api>,
     shards: ShardServiceServer<services::Api>,
     presence: PresenceServiceServer<services::Api>,
+    join: JoinServiceServer<services::Api>,
     rebalance: RebalanceServiceServer<services::Api>,
     replication: ReplicationServiceServer<services::Api>,
     config: ConfigServiceServer<services::Api>,
@@ -125,6 +129,7 @@ impl Services {
             namespaces: NamespaceServiceServer::from_arc(Arc::clone(&api)).max_decoding_message_size(limit),
             shards: ShardServiceServer::from_arc(Arc::clone(&api)).max_decoding_message_size(limit),
             presence: PresenceServiceServer::from_arc(Arc::clone(&api)).max_decoding_message_size(limit),
+            join: JoinServiceServer::from_arc(Arc::clone(&api)).max_decoding_message_size(limit),
             rebalance: RebalanceServiceServer::from_arc(Arc::clone(&api)).max_decoding_message_size(limit),
             replication: ReplicationServiceServer::from_arc(Arc::clone(&api)).max_decoding_message_size(limit),
             config: ConfigServiceServer::from_arc(Arc::clone(&api)).max_decoding_message_size(limit),
@@ -150,6 +155,7 @@ impl Services {
             ServiceId::Namespaces => self.namespaces.clone().call(request).await,
             ServiceId::Shards => self.shards.clone().call(request).await,
             ServiceId::Presence => self.presence.clone().call(request).await,
+            ServiceId::Join => self.join.clone().call(request).await,
             ServiceId::Rebalance => self.rebalance.clone().call(request).await,
             ServiceId::Replication => self.replication.clone().call(request).await,
             ServiceId::Config => self.config.clone().call(request).await,
@@ -169,7 +175,7 @@ impl Services {
 }
 
 /// The names of the services that are served, for tests that hold them against the contract.
-pub(crate) fn served() -> [&'static str; 16] {
+pub(crate) fn served() -> [&'static str; 17] {
     [
         <PeerServiceServer<services::Api> as NamedService>::NAME,
         <OperationServiceServer<services::Api> as NamedService>::NAME,
@@ -180,6 +186,7 @@ pub(crate) fn served() -> [&'static str; 16] {
         <NamespaceServiceServer<services::Api> as NamedService>::NAME,
         <ShardServiceServer<services::Api> as NamedService>::NAME,
         <PresenceServiceServer<services::Api> as NamedService>::NAME,
+        <JoinServiceServer<services::Api> as NamedService>::NAME,
         <RebalanceServiceServer<services::Api> as NamedService>::NAME,
         <ReplicationServiceServer<services::Api> as NamedService>::NAME,
         <ConfigServiceServer<services::Api> as NamedService>::NAME,

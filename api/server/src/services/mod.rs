@@ -15,6 +15,7 @@ mod failover;
 pub(crate) mod grpc;
 mod health;
 mod history_loss;
+pub(crate) mod join;
 mod levels;
 mod members;
 mod namespaces;
@@ -40,7 +41,7 @@ use crate::{
     Error,
     call::Call,
     core::{Core, routing},
-    limits::permits::Quota,
+    limits::{permits::Quota, rate::Buckets},
     mutate::{Mutation, MutationContext},
     read::paging::Page,
     wire::{convert, headers},
@@ -57,6 +58,8 @@ pub(crate) struct Api {
     simulations: Arc<Semaphore>,
     /// What each principal has of them, those that wait for a place among them.
     simulated_for: Arc<Quota<String>>,
+    /// Join attempts per service at this leader.
+    joins: Buckets,
 }
 
 /// How many simulations are computed at once.
@@ -93,6 +96,7 @@ impl Api {
             reports: Arc::new(Semaphore::new(node::REPORTS_AT_ONCE)),
             simulations: Arc::new(Semaphore::new(SIMULATIONS_AT_ONCE)),
             simulated_for: Quota::new(SIMULATIONS_EACH),
+            joins: Buckets::default(),
         }
     }
 

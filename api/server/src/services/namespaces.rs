@@ -2,16 +2,18 @@
 
 use proto::v1::{self, namespace_service_server::NamespaceService};
 use statemachine::{
-    CreateNamespace, CreateNamespaceWithRebalance, DeleteNamespace, NamespaceId, Rejection, ReshapeNamespace,
-    SetNamespacePolicy, SetRebalancePolicy,
+    CreateNamespace, CreateNamespaceWithRebalance, CreateServiceNamespace, DeleteNamespace, NamespaceId, Rejection,
+    ReshapeNamespace, SetNamespacePolicy, SetRebalancePolicy,
     plan::reshape,
     rebalance::Window,
-    record::{Approvers, HandOff, NamespacePolicy, NamespaceSpec, RebalancePolicy, StrategyKind},
+    record::{Approvers, HandOff, NamespacePolicy, NamespaceSpec, Ownership, RebalancePolicy, StrategyKind},
 };
 use tonic::{Request, Response, Status};
 
 use super::{
-    Api, ServiceRequest, length_ms,
+    Api, ServiceRequest,
+    join::service_id,
+    length_ms,
     rebalance::REBALANCER_LEVEL,
     settings::choice_index,
     shards::{check_ceiling, late},
@@ -37,6 +39,14 @@ pub(super) fn strategy(strategy: i32) -> Result<Option<StrategyKind>, Error> {
         v1::namespace::Strategy::Rendezvous => Some(StrategyKind::Rendezvous),
         v1::namespace::Strategy::Locality => Some(StrategyKind::Locality),
     })
+}
+
+fn ownership(given: i32) -> Result<Ownership, Error> {
+    match v1::namespace::Ownership::try_from(given) {
+        Ok(v1::namespace::Ownership::Unspecified | v1::namespace::Ownership::Exclusive) => Ok(Ownership::Exclusive),
+        Ok(v1::namespace::Ownership::Affinity) => Ok(Ownership::Affinity),
+        Err(_) => Err(Error::invalid("ownership", "there is no such ownership policy")),
+    }
 }
 
 /// A policy, with what is usual in the place of what is absent. Ranges are the state machine's to judge.
@@ -103,6 +113,7 @@ impl NamespaceService for Api {
             let namespace = mesh
                 .namespace(&id)
                 .ok_or_else(|| Error::not_found("namespace", id.as_str()))?;
+            self.core.may_read(&received.call, namespace)?;
             Ok(self.record(
                 mesh.position().revision,
                 namespace.meta.etag(),
@@ -128,6 +139,19 @@ impl NamespaceService for Api {
             let id = namespace_id("id", &message.id)?;
             let create = CreateNamespace { id, spec };
             let rebalance = rebalance_policy(message.rebalance.unwrap_or_default())?;
+            let service = (!message.service.is_empty())
+                .then(|| service_id(&message.service))
+                .transpose()?;
+            let ownership = ownership(message.ownership)?;
+            if service.is_some() || ownership != Ownership::Exclusive {
+                return Ok(CreateServiceNamespace {
+                    create,
+                    rebalance,
+                    service,
+                    ownership,
+                }
+                .into());
+            }
             Ok(match rebalance == RebalancePolicy::default() {
                 true => create.into(),
                 false => CreateNamespaceWithRebalance { create, rebalance }.into(),

@@ -21,7 +21,7 @@ fn shown(text: &str) -> String {
     text.chars().take(80).flat_map(char::escape_default).collect()
 }
 
-fn peer_id(text: &str) -> Result<PeerId, Error> {
+pub(super) fn peer_id(text: &str) -> Result<PeerId, Error> {
     PeerId::new(text).map_err(|error| Error::invalid("id", error.to_string()))
 }
 

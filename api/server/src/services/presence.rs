@@ -58,10 +58,12 @@ impl Api {
         let handle = &self.core.handle;
         // Before everything else: the lease counts from before this, and leadership has to be confirmed after it.
         let received_ms = handle.mesh_time_ms()?;
-        let id = self.named_peer(&received)?;
+        let id = self.core.calling_peer(&received.call, &received.message.id)?;
         let mut report = report(received.message)?;
         let view = handle.confirm_active(received.call.deadline).await??;
         let mesh = &view.state().mesh;
+        // Another process may have taken the name since the request was authenticated.
+        self.core.check_holds_name(&received.call, mesh)?;
         let peer = mesh.peer(&id).ok_or_else(|| {
             Error::not_found("peer", id.as_str())
                 .hint("whoever operates the mesh registers it first: `mesh peers register`; then it is heard")
@@ -93,26 +95,6 @@ impl Api {
         let loads = self.core.rebalancer.loads().smoothed;
         mesh.shards_coming(peer) == 0
             && (mesh.shards_owned(peer) == 0 || self.core.presence.hand_over_is_stuck(mesh, &loads, peer))
-    }
-
-    /// The peer that a heartbeat names, which has to be the caller.
-    fn named_peer(&self, received: &ServiceRequest<v1::HeartbeatRequest>) -> Result<PeerId, Error> {
-        let (call, named) = (&received.call, &received.message.id);
-        let named = PeerId::new(named).map_err(|error| Error::invalid("id", error.to_string()))?;
-        match &call.principal.peer {
-            Some(peer) if *peer == named => Ok(named),
-            peer => {
-                let held = match peer {
-                    Some(peer) => format!("`{}` is peer {peer}, not {named}", call.principal.subject),
-                    None => format!("`{}` is no peer", call.principal.subject),
-                };
-                let error = Error::scope_missing(proto::methods::Scope::Peer, &held)
-                    .hint("a peer speaks for itself alone: use the credential of the peer that the call names");
-                self.core
-                    .note_refusal(call.audit_source(), "peers.heartbeat", format!("peer/{named}"), &error);
-                Err(error)
-            }
-        }
     }
 
     async fn list_presence_page(

@@ -116,8 +116,9 @@ impl ShardService for Api {
             }
             let view = self.view(&received).await?;
             let mesh = &view.state().mesh;
-            let shards = existing(mesh, &namespace)?.spec.shards;
-            let index = strategy::shard_of(key.as_bytes(), shards);
+            let found = existing(mesh, &namespace)?;
+            self.core.may_read(&received.call, found)?;
+            let index = strategy::shard_of(key.as_bytes(), found.spec.shards);
             let id = ShardId { namespace, index };
             let shard = mesh.shard(&id).ok_or_else(|| missing(mesh, &id))?;
             Ok(self.shard(mesh, mesh.position().revision, shard, mesh.epoch()))
@@ -175,7 +176,12 @@ impl ShardService for Api {
         request: Request<v1::AcknowledgeMoveRequest>,
     ) -> Result<Response<v1::Shard>, Status> {
         let call = Call::of(&request)?;
-        let command = |message: v1::AcknowledgeMoveRequest| Ok(acknowledged(&call, &message)?.into());
+        let command = |message: v1::AcknowledgeMoveRequest| {
+            // Another process may have taken the name while the body was read.
+            self.core
+                .check_holds_name(&call, &self.core.handle.view().state().mesh)?;
+            Ok(acknowledged(&call, &message)?.into())
+        };
         self.core
             .mutate(request, command)
             .await
@@ -272,7 +278,7 @@ impl Api {
     /// Returns one shard with its token in `epoch`, and with its owner's endpoints in `current`.
     fn shard(&self, current: &MeshState, revision: Revision, shard: &Shard, epoch: Epoch) -> Response<v1::Shard> {
         let mut shown = convert::shard_in(shard, epoch);
-        shown.owner_endpoints = convert::owner_endpoints(current, &shown.owner);
+        convert::add_routing(&mut shown, current);
         let mut response = self.record(revision, shard.meta.etag(), shown);
         let changed_since = |owner| {
             let owner = current.peer(owner);
@@ -289,7 +295,7 @@ impl Api {
     fn renewed(&self, mut response: Response<v1::Shard>) -> Response<v1::Shard> {
         let view = self.core.handle.view();
         let (mesh, shard) = (&view.state().mesh, response.get_mut());
-        shard.owner_endpoints = convert::owner_endpoints(mesh, &shard.owner);
+        convert::add_routing(shard, mesh);
         if let Some(token) = &mut shard.token {
             token.mesh_epoch = token.mesh_epoch.max(mesh.epoch().0);
         }

@@ -4,29 +4,33 @@
 //! router has no use for an address that the peer has left.
 
 use proto::v1::{audit_record::record, watch_message};
-use statemachine::{Change, MeshState, Record};
+use statemachine::{Change, MeshState, NamespaceId, Record};
 
 use crate::wire::convert;
 
 /// The most bytes of endpoints in a change's `before`. With more, a unit of 500 shards could exceed gRPC's 4 MiB.
 const BEFORE_BYTES_MAX: usize = 2048;
 
-/// Sets `owner_endpoints` on both sides of a change to a shard.
+/// Sets the routing fields on both sides of a change to a shard.
 pub(super) fn attach(change: &mut watch_message::Change, current: &MeshState) {
     for (side, bytes_max) in [(&mut change.before, BEFORE_BYTES_MAX), (&mut change.after, usize::MAX)] {
         if let Some(record::Record::Shard(shard)) = side.as_mut().and_then(|side| side.record.as_mut()) {
-            let endpoints = convert::owner_endpoints(current, &shard.owner);
-            if endpoints.iter().map(String::len).sum::<usize>() <= bytes_max {
-                shard.owner_endpoints = endpoints;
+            convert::add_routing(shard, current);
+            if shard.owner_endpoints.iter().map(String::len).sum::<usize>() > bytes_max {
+                shard.owner_endpoints.clear();
             }
         }
     }
 }
 
-/// Returns the notice for a change to the endpoints of a peer that owns shards.
+/// Returns the notice for a change to the endpoints of a peer that owns shards, in `namespace` if one is given.
 ///
 /// If the peer owns none in `current`, later units of the watch replace all its shards, so no notice is needed.
-pub(super) fn notice(change: &Change, current: &MeshState) -> Option<watch_message::EndpointChange> {
+pub(super) fn notice(
+    change: &Change,
+    current: &MeshState,
+    namespace: Option<&NamespaceId>,
+) -> Option<watch_message::EndpointChange> {
     let Record::Peer(peer) = change.after.as_ref().or(change.before.as_ref())? else {
         return None;
     };
@@ -35,7 +39,10 @@ pub(super) fn notice(change: &Change, current: &MeshState) -> Option<watch_messa
     {
         return None;
     }
-    (current.shards_owned(&peer.id) > 0).then(|| watch_message::EndpointChange {
+    let is_owner = current
+        .owned_by(&peer.id)
+        .any(|shard| namespace.is_none_or(|id| shard.namespace == *id));
+    is_owner.then(|| watch_message::EndpointChange {
         peer: peer.id.to_string(),
         endpoints: convert::owner_endpoints(current, peer.id.as_str()),
     })

@@ -4,13 +4,13 @@
 //! encoded once; a watch itself ([`watcher::Watcher`]) holds only where it is. Who falls behind what the feed keeps reads
 //! history until it has caught up, so nothing is left out: a watch goes on without a gap or it ends and says why.
 
+mod confinement;
 mod contact;
 mod endpoints;
 mod existence;
 mod feed;
 mod frames;
 mod hub;
-mod peer_scope;
 mod replay;
 mod request;
 mod snapshot;
@@ -29,6 +29,7 @@ use tokio::time::{Instant, timeout_at};
 use tonic::body::Body;
 
 use self::{
+    confinement::ConfinedTarget,
     existence::RequiredRecords,
     snapshot::Snapshot,
     subject::{Subject, WatchOptions},
@@ -82,12 +83,18 @@ pub(crate) async fn open(core: &Arc<Core>, hub: &Arc<Hub>, request: WatchRequest
     } = request;
     let method = call.method;
     let level = core.handle.view().state().mesh.feature_level();
-    let (subject, asked) = Subject::read(method, message, level)?;
-    let subject = peer_scope::confine(core, &call, subject, message)?;
+    let (mut subject, asked) = Subject::read(method, message, level)?;
+    let target = ConfinedTarget::of(core, &call, message)?;
     let interval = interval(&asked)?;
     let permit = core.permits.watch(call.principal.as_ref().into())?;
     let required = RequiredRecords::of(method, message, wire)?;
-    let (at, snapshot) = start(core, &subject, &asked, &required, (headers, wire), &call).await?;
+    let (view, resumed) = start(core, &subject, &asked, &required, (headers, wire), &call).await?;
+    if let Some(target) = target {
+        let confinement = target.resolve(core, &call, &view.state().mesh)?;
+        resumed.map_or(Ok(()), |from| confinement.check_resume(from.revision))?;
+        subject.confine(confinement);
+    }
+    let (at, snapshot) = resumed.map_or_else(|| without_token(&subject, &asked, &view), |from| (from, None));
     hub.wait_until_current(core).await;
     let begun = begun(core, &call, headers, interval);
     let token = match snapshot {
@@ -126,7 +133,7 @@ pub(crate) async fn open(core: &Arc<Core>, hub: &Arc<Hub>, request: WatchRequest
     Ok(answer(core, wire, at.revision, watcher))
 }
 
-/// Where a watch begins, and what it begins with.
+/// Returns the view that a watch opens on, and the position of its resume token if it has one.
 async fn start(
     core: &Core,
     subject: &Subject,
@@ -134,7 +141,7 @@ async fn start(
     required: &RequiredRecords,
     (headers, wire): (&HeaderMap, Wire),
     call: &Call,
-) -> Result<(Position, Option<Snapshot>), Error> {
+) -> Result<(View, Option<Position>), Error> {
     let token = match headers::text(headers, headers::LAST_EVENT_ID)? {
         Some(last) if !last.is_empty() && wire == Wire::Sse => last,
         _ => &asked.token,
@@ -150,7 +157,7 @@ async fn start(
         }
         let view = core.read(consistency, call.deadline).await?;
         required.check(core, &view, consistency, call.deadline).await?;
-        return Ok(without_token(subject, asked, &view));
+        return Ok((view, None));
     }
     let Cursor { position, last } = Cursor::decode_as("token", token, core.mesh(), subject.filter)?;
     if !last.is_empty() {
@@ -165,7 +172,7 @@ async fn start(
         }
         return Err(error);
     }
-    Ok((position, None))
+    Ok((core.handle.view(), Some(position)))
 }
 
 /// What a watch says first.
@@ -210,7 +217,7 @@ fn interval(asked: &WatchOptions) -> Result<Duration, Error> {
     }
 }
 
-/// The same without a token.
+/// Returns the first position and the snapshot of a watch without a resume token.
 fn without_token(subject: &Subject, asked: &WatchOptions, view: &View) -> (Position, Option<Snapshot>) {
     let mesh = &view.state().mesh;
     match (asked.snapshot, subject.is_audit()) {

@@ -86,7 +86,7 @@ impl Piece {
             {
                 token.mesh_epoch = self.mesh.epoch().0;
                 if subject.shows_endpoints() {
-                    shard.owner_endpoints = convert::owner_endpoints(&self.mesh, &shard.owner);
+                    convert::add_routing(shard, &self.mesh);
                 }
             }
             self.bytes += shown.encoded_len();

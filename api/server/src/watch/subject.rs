@@ -5,6 +5,7 @@ use proto::{methods::Method, v1};
 use statemachine::{Change, Epoch, Hash, MeshId, MeshState, Position, Record, Recorded, record::Kind};
 
 use super::{
+    confinement::Confinement,
     endpoints,
     frames::{self, Event},
     request::{self, asked, decode},
@@ -51,7 +52,7 @@ pub(crate) struct Subject {
     /// What its tokens are good for.
     pub(crate) filter: Filter,
     selects: Selection,
-    shows_audit_fields: bool,
+    pub(super) confinement: Option<Confinement>,
 }
 
 #[derive(Debug)]
@@ -128,17 +129,16 @@ impl Subject {
             key: std::iter::once(method.name.clone()).chain(key).collect(),
             filter,
             selects,
-            shows_audit_fields: true,
+            confinement: None,
         };
         Ok((subject, asked))
     }
 
-    /// Leaves the actor, target, reason, ticket and request id out of units. Resume tokens stay valid.
-    pub(super) fn without_audit_fields(mut self) -> Self {
-        self.shows_audit_fields = false;
+    /// Restricts the selection, and leaves the actor, target, reason, ticket and request id out of units.
+    pub(super) fn confine(&mut self, confinement: Confinement) {
         // Watches with equal keys share their encoded messages.
-        self.key.push("without audit fields".to_owned());
-        self
+        self.key.push(format!("{confinement:?}"));
+        self.confinement = Some(confinement);
     }
 
     /// The token that says that everything up to a position was sent.
@@ -185,6 +185,13 @@ impl Subject {
         if !kinds.contains(&record.kind()) || !(id.is_empty() || record.id() == *id) {
             return false;
         }
+        if self
+            .confinement
+            .as_ref()
+            .is_some_and(|confinement| !confinement.shows(record))
+        {
+            return false;
+        }
         match record {
             Record::Peer(peer) => peers.selects(peer),
             Record::Operation(operation) => operations.selects(operation),
@@ -226,20 +233,23 @@ impl Subject {
                     .iter()
                     .filter_map(|change| self.change(change, current))
                     .collect();
-                let followed = if filters.follow_endpoints {
+                let followed = if filters.follow_endpoints
+                    && !matches!(self.confinement, Some(Confinement::MissingNamespace(_)))
+                {
                     recorded.unit.changes()
                 } else {
                     &[]
                 };
+                let namespace = self.confinement.as_ref().and_then(Confinement::namespace);
                 let notices: Vec<_> = followed
                     .iter()
-                    .filter_map(|change| endpoints::notice(change, current))
+                    .filter_map(|change| endpoints::notice(change, current, namespace))
                     .collect();
                 if changes.is_empty() && notices.is_empty() {
                     return None;
                 }
                 let message =
-                    v1::watch_message::Message::Unit(unit(recorded, changes, notices, self.shows_audit_fields));
+                    v1::watch_message::Message::Unit(unit(recorded, changes, notices, self.confinement.is_none()));
                 frames::grpc(&v1::WatchMessage {
                     message: Some(message),
                     token: self.token(mesh, position),

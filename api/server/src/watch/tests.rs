@@ -44,6 +44,7 @@ fn peer(id: &str, zone: &str, changed: u64) -> Record {
         weight: 100,
     };
     Record::Peer(Arc::new(Peer {
+        joined: None,
         id: statemachine::PeerId::new(id).unwrap(),
         spec,
         status: PeerStatus::Active,

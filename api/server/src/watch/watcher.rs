@@ -173,6 +173,17 @@ impl Watcher {
         }
     }
 
+    /// Runs after a message was chosen, so that the checked state is at least as new as the message.
+    fn check_confinement(&mut self) -> Result<(), Error> {
+        let Some(confinement) = &self.feed.subject.confinement else {
+            return Ok(());
+        };
+        let checked = confinement.check_current(&self.core.handle.view().state().mesh);
+        // The message is dropped, so the error must not offer its position as a resume token.
+        self.whole &= checked.is_ok();
+        checked
+    }
+
     /// The authority of the connection's certificate was dropped, and the connection with it.
     fn disowned(&self) -> Error {
         match self.caller.call.principal.proof {
@@ -181,7 +192,7 @@ impl Watcher {
                 "the authority of this watch's certificate is not trusted here any more",
             )
             .hint("get a certificate from a current authority, and go on with the token"),
-            Proof::Jwt | Proof::Session | Proof::Loopback => Error::new(
+            Proof::Jwt | Proof::Session | Proof::PeerSecret | Proof::Loopback => Error::new(
                 Code::Unavailable,
                 "the connection is closed: the authority of its certificate is not trusted here any more",
             )
@@ -363,7 +374,7 @@ impl Body for Watcher {
         }
         let now = Instant::now();
         let polled = this.ended(now).and_then(|()| this.poll_next(now, cx));
-        match polled {
+        match polled.and_then(|frame| this.check_confinement().map(|()| frame)) {
             Ok(Poll::Pending) => {
                 this.handed = None;
                 // Whoever withdraws it wakes this watch by being waited for.

@@ -1,12 +1,12 @@
 //! Converts records to the messages of the contract.
 
 use proto::v1;
-use statemachine::{Epoch, MeshState, PeerId, Record, record::Shard};
+use statemachine::{Epoch, MeshState, NamespaceId, PeerId, Record, record::Shard};
 
 pub(crate) use api_records::{
     approval, audit, change, checked_duration, checkpoint, choice, cluster, cluster_phase, config, duration, guardrail,
-    has_status, is_in_state, namespace, namespace_phase, operation, peer, peer_load, peer_status, plan, plan_head,
-    plan_state, rebalancer, setting_text, shard, shard_status, time, version_vector,
+    has_status, is_in_state, namespace, namespace_phase, operation, ownership, peer, peer_load, peer_status, plan,
+    plan_head, plan_state, rebalancer, setting_text, shard, shard_status, time, version_vector,
 };
 
 /// A shard under the token that it has in this epoch of the mesh. Its record has the epoch in which it changed last.
@@ -22,6 +22,20 @@ pub(crate) fn shard_in(found: &Shard, epoch: Epoch) -> v1::Shard {
 pub(crate) fn owner_endpoints(mesh: &MeshState, owner: &str) -> Vec<String> {
     let owner = PeerId::new(owner).ok().and_then(|owner| mesh.peer(&owner));
     owner.map(|owner| owner.spec.endpoints.clone()).unwrap_or_default()
+}
+
+/// Adds the owner's endpoints and the namespace's ownership policy and shard count, all from `current`.
+///
+/// If the shard's namespace was deleted, the last two stay unset, even if a newer namespace has its name.
+pub(crate) fn add_routing(shard: &mut v1::Shard, current: &MeshState) {
+    shard.owner_endpoints = owner_endpoints(current, &shard.owner);
+    let namespace = NamespaceId::new(&shard.namespace)
+        .ok()
+        .and_then(|id| current.namespace(&id));
+    if let Some(namespace) = namespace.filter(|namespace| namespace.meta.created.revision.0 <= shard.created_revision) {
+        shard.ownership = ownership(namespace.ownership).into();
+        shard.shard_count = namespace.spec.shards;
+    }
 }
 
 /// A message that answers a mutation or a read of one record.

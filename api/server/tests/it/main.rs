@@ -14,6 +14,7 @@ mod golden;
 mod grpc;
 mod health;
 mod hostile;
+mod join;
 mod leader;
 mod limits;
 mod operations;

@@ -277,8 +277,10 @@ async fn a_page_that_is_asked_for_again_shows_what_has_changed() {
         assert_eq!(items.len(), 12);
         for (at, item) in items.iter().enumerate() {
             let mut shard = get(&world, &format!("/meshkit/shards/orders/{at}")).await;
-            // Lists omit the owner's endpoints.
+            // Lists omit the fields for routing.
             shard["ownerEndpoints"] = json!([]);
+            shard["shardCount"] = json!(0);
+            shard.as_object_mut().unwrap().remove("ownership");
             assert_eq!(*item, shard, "{change}");
         }
         let request = v1::ListShardsRequest {

@@ -122,6 +122,10 @@ impl Presence for Listening {
         })
     }
 
+    fn lease_expired(&self, peer: &PeerId, known: Known, now_ms: u64) -> bool {
+        self.0.lock().lease_expired(peer, known, now_ms)
+    }
+
     fn heard(&self, peers: &[PeerId]) -> Vec<Option<Heard>> {
         let table = self.0.lock();
         peers.iter().map(|peer| table.heard(peer).cloned()).collect()
@@ -165,7 +169,26 @@ impl World {
 
     /// Starts three nodes with short election timeouts, for tests that stop nodes or move leadership.
     pub async fn with_elections() -> Self {
-        Self::start(3, Config::default(), statemachine::FEATURE_LEVEL, testing::config()).await
+        Self::start(
+            3,
+            Config::default(),
+            statemachine::FEATURE_LEVEL,
+            testing::config(),
+            Network::default(),
+        )
+        .await
+    }
+
+    /// Starts three nodes on a network that supports [`Network::part`].
+    pub async fn with_partitions() -> Self {
+        Self::start(
+            3,
+            Config::default(),
+            statemachine::FEATURE_LEVEL,
+            stable_leader(3),
+            Network::with_wires(),
+        )
+        .await
     }
 
     /// Three nodes.
@@ -179,12 +202,12 @@ impl World {
 
     /// Starts a cluster whose mesh is at a feature level.
     pub async fn at_level(count: u64, config: Config, feature_level: u32) -> Self {
-        Self::start(count, config, feature_level, stable_leader(count)).await
+        Self::start(count, config, feature_level, stable_leader(count), Network::default()).await
     }
 
-    async fn start(count: u64, config: Config, feature_level: u32, consensus: raft::Config) -> Self {
+    async fn start(count: u64, config: Config, feature_level: u32, consensus: raft::Config, network: Network) -> Self {
         let key = Arc::new(Ed25519KeyPair::generate().unwrap());
-        let world = Self::empty("c1", count, config, consensus, Network::default(), key).await;
+        let world = Self::empty("c1", count, config, consensus, network, Network::default(), key).await;
         let deadline = Instant::now() + Duration::from_secs(20);
         let init = InitMesh {
             mesh: testing::identity(1).mesh,
@@ -211,7 +234,16 @@ impl World {
     /// Starts the empty cluster `c2`, which accepts the same tokens.
     pub async fn second_region(&self, count: u64) -> Self {
         let (wan, key) = (self.wan.clone(), Arc::clone(&self.key));
-        Self::empty("c2", count, Config::default(), stable_leader(count), wan, key).await
+        Self::empty(
+            "c2",
+            count,
+            Config::default(),
+            stable_leader(count),
+            Network::default(),
+            wan,
+            key,
+        )
+        .await
     }
 
     async fn empty(
@@ -219,11 +251,12 @@ impl World {
         count: u64,
         config: Config,
         consensus: raft::Config,
+        network: Network,
         wan: Network,
         key: Arc<Ed25519KeyPair>,
     ) -> Self {
         let mut world = Self {
-            network: Network::default(),
+            network,
             nodes: Vec::new(),
             cluster: cluster.parse().unwrap(),
             wan,
@@ -323,6 +356,11 @@ impl World {
                 ..JwtConfig::default()
             }),
             bindings: vec![
+                Binding {
+                    matches: "spiffe://m1/service/*".into(),
+                    subject: String::new(),
+                    scopes: vec!["mesh.join".into()],
+                },
                 Binding {
                     matches: "spiffe://m1/client/ci".into(),
                     subject: "ci".into(),

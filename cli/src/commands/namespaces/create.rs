@@ -2,8 +2,8 @@
 
 use api_client::Client;
 use proto::v1::{
-    CreateNamespaceRequest, GetNamespaceRequest, ListPeersRequest,
-    namespace::{Policy, RebalancePolicy, Strategy},
+    CreateNamespaceRequest, GetNamespaceRequest, ListPeersRequest, Namespace,
+    namespace::{Ownership, Policy, RebalancePolicy, Strategy},
     peer::Status,
 };
 
@@ -26,6 +26,13 @@ pub struct Args {
     /// Into how many shards its keys are split, 1 to 65536. This cannot be changed later
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=65_536))]
     shards: u32,
+    /// Only processes that join this service hold its shards. This cannot be changed later
+    #[arg(long, value_name = "NAME", value_parser = values::id)]
+    service: Option<String>,
+    /// exclusive (an owner stops when its lease expires), or affinity (owners keep serving without the control plane, so a
+    /// shard may have two for a while). This cannot be changed later [default: exclusive]
+    #[arg(long, value_name = "POLICY", value_parser = ownership)]
+    ownership: Option<Ownership>,
     /// How many peers hold each shard beside its owner, 0 to 6
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=6))]
     replicas: u32,
@@ -63,30 +70,63 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         selector: args.selector,
         shards: args.shards,
         replicas: args.replicas,
+        service: args.service.unwrap_or_default(),
+        ownership: args.ownership.unwrap_or_default().into(),
         policy: args.policy.over(Policy::default()),
         rebalance: args.rules.over(RebalancePolicy::default()),
         ..CreateNamespaceRequest::default()
     };
     args.mutation.apply(&mut request);
     if args.wait.wait && !args.mutation.dry_run {
-        let selector = request.selector.clone();
-        let made = client.create_namespace(request).await?.message;
+        let made = client.create_namespace(request.clone()).await?.message;
+        require_support(&request, &made)?;
         super::settled(app, &client, &made, &args.wait).await?;
-        bare(app, &client, &selector).await;
+        explain_owners(app, &client, &request).await;
         return args.rules.require_support(&made);
     }
     let now = || client.get_namespace(GetNamespaceRequest { id: args.id.clone() });
     let call = || client.create_namespace(request.clone());
     let answer = mutation::record(app, &args.mutation, Effect::Changed("created"), now, call).await?;
+    require_support(&request, &answer.message)?;
     super::tell_operation(app, &answer);
-    bare(app, &client, &request.selector).await;
+    explain_owners(app, &client, &request).await;
     args.rules.require_support(&answer.message)
 }
 
-/// Warns where nobody is there to own its shards. That is allowed: peers may come. Where the mesh does not answer it says
-/// nothing, for the namespace is made.
-async fn bare(app: &mut App<'_>, client: &Client, selector: &str) {
+fn ownership(text: &str) -> Result<Ownership, String> {
+    match text.to_ascii_lowercase().as_str() {
+        "exclusive" => Ok(Ownership::Exclusive),
+        "affinity" => Ok(Ownership::Affinity),
+        _ => Err("write exclusive or affinity".to_owned()),
+    }
+}
+
+/// Fails if a node of an older release ignored the service or the ownership policy.
+fn require_support(request: &CreateNamespaceRequest, created: &Namespace) -> Result<(), Failure> {
+    let lost_service = !request.service.is_empty() && created.service.is_empty();
+    let lost_affinity = request.ownership() == Ownership::Affinity && created.ownership() != Ownership::Affinity;
+    if !lost_service && !lost_affinity {
+        return Ok(());
+    }
+    Err(Failure::usage(
+        format!(
+            "cannot apply --service or --ownership to namespace {}: the node's release ignores them",
+            request.id
+        ),
+        "delete the namespace if it was created, finish the upgrade (see `mesh upgrade status`), and create it again",
+    ))
+}
+
+/// Explains how a service's shards get owners, or warns if no peer can own them. A failed lookup prints nothing.
+async fn explain_owners(app: &mut App<'_>, client: &Client, created: &CreateNamespaceRequest) {
     if app.format().is_machine() {
+        return;
+    }
+    let (service, selector) = (&created.service, created.selector.as_str());
+    if !service.is_empty() {
+        app.tell(&format!(
+            "its shards get owners as processes join; `meshkit-node certs token --service {service}` issues their credential"
+        ));
         return;
     }
     let request = ListPeersRequest {

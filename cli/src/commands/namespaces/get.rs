@@ -1,12 +1,12 @@
 //! `mesh namespaces get`
 
-use proto::v1::{DiffShardsRequest, GetNamespaceRequest, namespace::Phase};
+use proto::v1::{DiffShardsRequest, GetNamespaceRequest, Namespace, namespace::Phase};
 
 use crate::{
     app::App,
     failure::Failure,
     listing,
-    output::{Format, count, distribution, shell_word},
+    output::{Format, clean, count, distribution, shell_word},
     peers::Peers,
     values,
 };
@@ -34,14 +34,19 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         from_revision: revision,
         to_revision: revision,
     };
-    let loads = client.diff_shards(request).await?.message.loads;
+    let loads = match client.diff_shards(request).await {
+        Ok(difference) => difference.message.loads,
+        // A service's credential reads the namespace, but not its distribution.
+        Err(error) if error.code() == "scope_missing" => return Ok(()),
+        Err(error) => return Err(error.into()),
+    };
     let peers = Peers::of(&client).await;
     let mut text = distribution::now(&loads, &peers.weights, app.look());
     let namespace = &answer.message;
     // While it is made or taken away, shards are not all there.
     if matches!(namespace.phase(), Phase::Active | Phase::Reshaping) {
         let owned: u32 = loads.iter().map(|load| load.owned_after).fold(0, u32::saturating_add);
-        text.insert_str(0, &unowned(namespace.shards.saturating_sub(owned), &namespace.selector));
+        text.insert_str(0, &unowned(namespace.shards.saturating_sub(owned), namespace));
     }
     if loads.iter().any(|load| load.owned_after > 0) {
         let of_silent = peers.silent.map(|silent| {
@@ -58,15 +63,20 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     }
 }
 
-/// How many shards nobody owns, and where to look for who could.
-fn unowned(shards: u32, selector: &str) -> String {
+/// Returns a line that counts the shards without an owner and points to their candidates.
+fn unowned(shards: u32, namespace: &Namespace) -> String {
     let have = if shards == 1 { "has" } else { "have" };
-    let see = match selector {
+    let see = match namespace.selector.as_str() {
         "" => "`mesh peers list --status active`".to_owned(),
         selector => format!("`mesh peers list --status active -l {}`", shell_word(selector)),
     };
     match shards {
         0 => String::new(),
+        shards if !namespace.service.is_empty() => format!(
+            "{} {have} no owner: only peers that joined service {} are eligible (`mesh peers list -o wide`)\n",
+            count(shards.into(), "shard"),
+            clean(&namespace.service)
+        ),
         shards => format!(
             "{} {have} no owner: {see} shows who could take them\n",
             count(shards.into(), "shard")

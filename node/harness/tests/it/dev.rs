@@ -5,7 +5,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use node_harness::{DevFile, Mesh, Options, Output, Programs, Running, free_base_port, wait_for, wait_until};
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 fn leader(mesh: &Mesh) -> Option<u64> {
@@ -207,4 +207,81 @@ fn three_regions_under_manual_fencing_have_no_witness() {
     assert_eq!(status["fencing"], "manual");
     let roles = [0, 1, 2].map(|region| &status["clusters"][region]["role"]);
     assert_eq!(roles, ["active", "passive", "passive"], "{status}");
+}
+
+#[test]
+fn service_context_can_join_and_locate_but_not_read_the_mesh() {
+    let (programs, data) = (Programs::find().unwrap(), tempfile::tempdir().unwrap());
+    let flags = ["--service", "orders", "--shards", "7", "--ownership", "affinity"];
+    let (_dev, file) = start_regions(&programs, data.path(), &flags);
+    let as_service = |line| mesh_in(&programs, &file["service"], line);
+    as_service("auth can-i mesh.join").ok().unwrap();
+    as_service("namespaces get orders").ok().unwrap();
+    as_service("peers list").expect_code(4).unwrap();
+    let shard = as_service("shards locate orders customer-17 -o json").json().unwrap();
+    assert_eq!(shard["shardCount"], 7, "{shard}");
+    assert_eq!(shard["ownership"], "OWNERSHIP_AFFINITY");
+}
+
+#[test]
+fn invalid_service_flags_are_refused_before_any_file_is_written() {
+    let (programs, parent) = (Programs::find().unwrap(), tempfile::tempdir().unwrap());
+    let data = parent.path().join("mesh");
+    for (flags, expected) in [
+        ("--service admin", "choose another"),
+        ("--service context", "choose another"),
+        ("--service a/b", "not an id"),
+        ("--service orders --peers 3", "cannot be used with"),
+        ("--ownership affinity", "--service"),
+        ("--shards 4", "--service"),
+    ] {
+        let dev = ["dev", "--base-port", "0", "--data-dir", data.to_str().unwrap()];
+        let refused = programs
+            .node(dev.into_iter().chain(flags.split(' ')))
+            .expect_code(2)
+            .unwrap();
+        assert!(refused.stderr.contains(expected), "{flags}: {}", refused.stderr);
+        assert!(!data.exists());
+    }
+}
+
+#[test]
+fn detach_reports_a_failed_start_and_returns_once_the_mesh_is_ready() {
+    let (programs, data) = (Programs::find().unwrap(), tempfile::tempdir().unwrap());
+    let directory = data.path().to_str().unwrap();
+    let detach = |port: &str| {
+        programs.node([
+            "dev",
+            "--detach",
+            "--nodes",
+            "1",
+            "--base-port",
+            port,
+            "--data-dir",
+            directory,
+        ])
+    };
+    let base = free_base_port(1, 1).unwrap();
+    let port = base.parse::<u16>().unwrap() + 1;
+    let _taken = std::net::TcpListener::bind(("127.0.0.1", port)).unwrap();
+    let refused = detach(&base);
+    assert!(
+        !refused.success() && refused.stderr.contains(&port.to_string()),
+        "{}",
+        refused.stderr
+    );
+
+    let started = detach(&free_base_port(1, 1).unwrap()).ok().unwrap();
+    let pid_file = data.path().join("dev.pid");
+    let pid = std::fs::read_to_string(&pid_file).unwrap().trim().parse().unwrap();
+    let listed = programs.run(
+        "mesh",
+        ["peers", "list", "--context", "./context.toml"],
+        &[],
+        data.path(),
+    );
+    kill_process(Pid::from_raw(pid).unwrap(), Signal::TERM).unwrap();
+    listed.ok().unwrap();
+    assert!(started.stdout.contains("dev.pid"), "{}", started.stdout);
+    wait_until(Duration::from_secs(60), "the mesh to stop", || !pid_file.exists()).unwrap();
 }

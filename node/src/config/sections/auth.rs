@@ -33,7 +33,7 @@ section! {
         /// The name under which it acts, is audited and approves. Empty: the SPIFFE id.
         subject: String = "" => within(0, 256);
         /// Scopes: `mesh.read`, `mesh.observe`, `mesh.operate`, `mesh.admin`; for peers, bound as
-        /// `spiffe://<mesh>/peer/*`, also `mesh.peer`.
+        /// `spiffe://<mesh>/peer/*`, also `mesh.peer`; for `spiffe://<mesh>/service/*`, also `mesh.join`.
         scopes: Texts = Texts::from(&["mesh.read"][..]) => required().within(1, 5);
     }
 }

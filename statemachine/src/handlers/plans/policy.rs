@@ -3,11 +3,10 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    CreateNamespace, Effects, Handler, MeshState, NamespaceId, Rejection, Rule, View, check,
+    CreateNamespace, CreateServiceNamespace, Effects, Handler, MeshState, NamespaceId, Rejection, Rule, View, check,
     handlers::namespaces::set_policy,
     protection,
-    rebalance::policy::check_namespace,
-    record::{Approvers, Kind, NamespacePolicy, RebalancePolicy},
+    record::{Approvers, Kind, NamespacePolicy, Ownership, RebalancePolicy},
 };
 
 /// Makes a namespace with its own rules for the rebalancer.
@@ -48,12 +47,13 @@ impl Handler for CreateNamespaceWithRebalance {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        let checked = check_namespace(view.mesh.settings(), &self.rebalance, self.create.spec.replicas);
-        view.check_form(
-            check::FORM,
-            self.create.spec.check(view.mesh.feature_level()).and(checked),
-        )?;
-        self.create.create(view, self.rebalance.clone())
+        let general = CreateServiceNamespace {
+            create: self.create.clone(),
+            rebalance: self.rebalance.clone(),
+            service: None,
+            ownership: Ownership::Exclusive,
+        };
+        general.validate(view)
     }
 }
 

@@ -37,7 +37,7 @@ pub enum ImportVerdict {
     Redone,
     /// The mesh already has the write's effect.
     AlreadyApplied,
-    /// The unit changed nothing, or came from a controller.
+    /// The unit changed nothing, came from a controller, or is a join or leave.
     NoWrite,
     /// An earlier, interrupted import processed the unit.
     ProcessedEarlier,
@@ -208,7 +208,9 @@ struct PeerWrite<'a> {
 impl<'a> PeerWrite<'a> {
     fn of(unit: &'a Unit) -> Result<Self, ImportVerdict> {
         let is_session = |change: &Change| change.key().is_some_and(|(kind, _)| kind == Kind::Session);
-        if unit.origin.is_internal() || unit.changes().iter().all(is_session) {
+        // A process whose join was lost joins again by itself, and one whose leave was lost is declared dead.
+        let is_membership = matches!(unit.action.as_str(), "peers.join" | "peers.leave");
+        if unit.origin.is_internal() || is_membership || unit.changes().iter().all(is_session) {
             return Err(ImportVerdict::NoWrite);
         }
         let (Outcome::Applied { .. }, [change]) = (&unit.outcome, unit.changes()) else {

@@ -117,7 +117,7 @@ fn homeless<'a>(
             continue;
         };
         let takes = |index: usize| seen.recent.peers().get(index).is_some_and(|peer| peer.takes());
-        if pools.contains_key(&pool) || eligible_owners(seen.mesh, &namespace.spec).into_iter().any(takes) {
+        if pools.contains_key(&pool) || eligible_owners(seen.mesh, namespace).into_iter().any(takes) {
             pools.entry(pool).or_insert(Guardrail::new(rule, 0, 0)).measured += count;
         }
     }

@@ -2,7 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Observation, history, incidents::is_leaving};
+use super::{
+    Observation, history,
+    incidents::{Incidents, is_leaving},
+};
 use crate::{
     PeerId,
     load::PeerLoad,
@@ -80,7 +83,7 @@ impl Newcomers {
     }
 
     /// Adds the peers that arrived, and removes those that need no further fill.
-    pub fn observe(&mut self, seen: &Observation<'_>, unsettled: &BTreeMap<usize, Guardrail>) {
+    pub fn observe(&mut self, seen: &Observation<'_>, unsettled: &BTreeMap<usize, Guardrail>, incidents: &Incidents) {
         self.attendance.retain(|id, _| seen.mesh.peer(id).is_some());
         self.arrivals.retain(|id, _| seen.mesh.peer(id).is_some());
         let mut counts = BTreeMap::new();
@@ -103,7 +106,8 @@ impl Newcomers {
             {
                 self.arrivals.remove(&peer.id);
             }
-            let restarted_ms = heard.returned.then_some(heard.ready_since_ms);
+            let joined_ms = peer.joined.as_ref().map(|joined| joined.at.mesh_time_ms);
+            let restarted_ms = heard.returned.then_some(heard.ready_since_ms).or(joined_ms);
             let has_arrived = !attendance.is_present || attendance.restarted_ms != restarted_ms;
             if has_arrived
                 && counts
@@ -124,6 +128,9 @@ impl Newcomers {
                     at_ms,
                     ramp_since_ms: ramp_start_ms(seen),
                 });
+            } else if has_arrived && joined_ms.is_some() && incidents.throttle(pool).is_some() {
+                // Repairs that began without this peer may still leave it short. It is judged again after them.
+                continue;
             }
             *attendance = Attendance {
                 is_present,

@@ -105,11 +105,12 @@ impl Control {
             self.relief.draining_since_ms = None;
             execution::advance(seen, &self.incidents, &self.latencies).map(Command::from)
         } else if stored.findings.newcomers != self.newcomers.records() {
-            // The loads take the ramps from the record, so it has to list the newcomers before any plan is made.
-            None
+            // The loads take the ramps from the record, so only listed newcomers can be planned for.
+            // They do not wait for the rest: during a scale-out, the list changes with every step.
+            self.fill(seen, &stored.findings)
         } else {
             self.decide_proposal(seen)
-                .or_else(|| self.fill(seen))
+                .or_else(|| self.fill(seen, &stored.findings))
                 .or_else(|| self.relieve(seen))
         };
         let (state, findings) = (self.state(seen, stored), self.findings(seen));
@@ -150,7 +151,7 @@ impl Control {
         self.unsettled = seen.unsettled_pools();
         self.damping.observe(seen, &self.unsettled);
         self.incidents.observe(seen);
-        self.newcomers.observe(seen, &self.unsettled);
+        self.newcomers.observe(seen, &self.unsettled, &self.incidents);
         self.latencies.observe(seen, self.newcomers.peers());
     }
 
@@ -182,10 +183,12 @@ impl Control {
             })
     }
 
-    fn fill(&mut self, seen: &Observation<'_>) -> Option<Command> {
-        let ready = self
+    fn fill(&mut self, seen: &Observation<'_>, stored: &Findings) -> Option<Command> {
+        let ready = stored
             .newcomers
-            .peers()
+            .iter()
+            .filter(|listed| self.newcomers.ramp_since_ms(&listed.peer) == Some(listed.since_ms))
+            .map(|listed| &listed.peer)
             .filter(|peer| self.fill_guardrail(seen, peer).is_none());
         let ready = ready.cloned().collect();
         let body = self.fills.next(seen, &mut self.newcomers, ready)?;

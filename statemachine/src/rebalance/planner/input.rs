@@ -10,6 +10,7 @@ use super::{
 use crate::{
     MeshState, PeerId,
     load::{Loads, PeerLoad, eligible_owners, preferred_region},
+    plan::holders::HoldersKey,
     plan::shards::{Standing, standing},
     rebalance::{Policy, healthy_copies},
     record::{Namespace, NamespacePhase, Peer, Shard, ShardStatus},
@@ -137,10 +138,10 @@ impl<'a> Input<'a> {
         for record in self.mesh.namespaces_after(None) {
             let spec = &record.spec;
             let owner_set = *owner_sets
-                .entry((&spec.peers, preferred_region(spec)))
+                .entry((HoldersKey::of(self.mesh, record), preferred_region(spec)))
                 .or_insert_with(|| {
                     let mut members = vec![false; self.peers.len()];
-                    for peer in eligible_owners(self.mesh, spec) {
+                    for peer in eligible_owners(self.mesh, record) {
                         members[peer] = true;
                     }
                     self.problem.owner_sets.push(members);

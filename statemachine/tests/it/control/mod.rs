@@ -3,6 +3,7 @@
 mod damping;
 mod explain;
 mod incidents;
+mod joiners;
 mod leaders;
 mod newcomers;
 mod proposals;

@@ -16,6 +16,7 @@ use meshkit_statemachine::{
 };
 
 use crate::{
+    joining,
     shards::{self, orders},
     world::{World, peer_id, register},
 };
@@ -97,7 +98,15 @@ pub struct Simulation {
 impl Simulation {
     /// Places a namespace of equal shards. The peers send their first heartbeat with the first tick.
     pub fn placed(peers: u8, shards: u32) -> Self {
-        let world = shards::world(peers, shards, 0, HandOff::Exclusive);
+        Self::of(shards::world(peers, shards, 0, HandOff::Exclusive), peers, shards)
+    }
+
+    /// Returns a service that no peer has joined yet.
+    pub fn service(shards: u32) -> Self {
+        Self::of(joining::shop(shards, 0), 0, shards)
+    }
+
+    fn of(world: World, peers: u8, shards: u32) -> Self {
         Self {
             leader: Leader::new(&world),
             world,
@@ -144,6 +153,12 @@ impl Simulation {
     pub fn join(&mut self, peer: u8) {
         self.operate(register(peer));
         self.actors.insert(peer_id(peer), Self::healthy());
+    }
+
+    /// Starts a process that joins the service by itself, and reports no load.
+    pub fn start(&mut self, peer: u8, process: u8) {
+        self.operate(joining::join(peer, process));
+        self.actors.insert(peer_id(peer), Actor::default());
     }
 
     pub fn set(&mut self, name: &str, value: u64) {
@@ -407,12 +422,7 @@ impl Simulation {
             let heard = Arc::new(self.leader.table.heard(&id).unwrap().clone());
             self.leader.reports.insert(id, heard);
         }
-        let known = self
-            .world
-            .state
-            .mesh
-            .peers_after(None)
-            .map(|peer| (&peer.id, Known::of(peer)));
+        let known = Known::all(&self.world.state.mesh);
         let seen = self.leader.table.judge(now_ms, known).seen;
         if !seen.is_empty() {
             self.commit(ObservePeers { seen }.into()).unwrap();

@@ -135,6 +135,8 @@ fn peer_keeps_its_lease_while_handing_over_and_only_a_later_heartbeat_is_a_retur
         health: Health::Alive,
         since_ms: 0,
         going: false,
+        joined: None,
+        may_serve: true,
     };
     let mut beat = |at_ms, condition| {
         assert_eq!(

@@ -65,11 +65,12 @@ impl Core {
             let Some(token) = self.serving.get(shard).copied() else {
                 continue;
             };
-            if self.may_serve(gate, shard) == Some(token) {
+            if self.keeps_serving(gate, shard, token) {
                 continue;
             }
             let why = self.why_not(now, shard);
             self.serving.remove(shard);
+            self.affinity.remove(shard);
             self.stopping.insert(shard.clone());
             let shard = shard.clone();
             actions.push(Action::Stop { shard, token, why });
@@ -85,6 +86,9 @@ impl Core {
             self.preparing.remove(shard);
             self.unsure.remove(shard);
             self.serving.insert(shard.clone(), token);
+            if self.view.get(shard).is_some_and(|seen| seen.affinity) {
+                self.affinity.insert(shard.clone());
+            }
             let shard = shard.clone();
             actions.push(Action::Start { shard, token });
         }
@@ -148,11 +152,21 @@ impl Core {
             };
             let before = self.acks.get(shard);
             let before = before.filter(|ack| (ack.begun, ack.step) == (begun, step));
-            if before.is_some_and(|ack| !ack.is_due(now)) {
+            // A takeover of the owner's name raises the token in mid-move, and the mesh refuses the older one.
+            let is_outdated = |ack: &Ack| ack.sent == Sent::Done && ack.token != token;
+            if before.is_some_and(|ack| !ack.is_due(now) && !is_outdated(ack)) {
                 continue;
             }
             let sent = Sent::OnItsWay;
-            self.acks.insert(shard.clone(), Ack { begun, step, sent });
+            self.acks.insert(
+                shard.clone(),
+                Ack {
+                    begun,
+                    step,
+                    token,
+                    sent,
+                },
+            );
             actions.push(Action::Acknowledge(Acknowledgement {
                 shard: shard.clone(),
                 begun,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use proto::v1::{self, shard::r#move::Cause};
+use proto::v1::{self, namespace::Ownership, shard::r#move::Cause};
 
 use super::{At, Core, Moving, Owner, Seen, ShardKey, Touched};
 use crate::shards::{Change, Token, Update};
@@ -11,6 +11,11 @@ impl Core {
     /// Returns the owner of a shard that moves to this peer; `None` if it has no owner or the owner is dead.
     pub fn source(&self, shard: &ShardKey) -> Option<&Owner> {
         self.view.get(shard)?.source.as_ref()
+    }
+
+    /// Returns the number of shards in a shard's namespace, if the view has it.
+    pub(in crate::peer) fn shard_count(&self, shard: &ShardKey) -> Option<u32> {
+        Some(self.view.get(shard)?.shard_count).filter(|count| *count > 0)
     }
 
     /// Returns the position of a revision in the current watch.
@@ -58,6 +63,7 @@ impl Core {
 
     fn put(&mut self, shard: v1::Shard) {
         let status = shard.status();
+        let affinity = shard.ownership() == Ownership::Affinity;
         let key = ShardKey {
             namespace: Arc::from(shard.namespace),
             shard: shard.shard,
@@ -74,6 +80,8 @@ impl Core {
         self.stream = self.stream.max(Some(token.mesh_epoch));
         let seen = Seen {
             mine: shard.owner == self.id,
+            affinity,
+            shard_count: shard.shard_count,
             status,
             token,
             moving,

@@ -1,4 +1,5 @@
 //! The peer's rules against a mesh of one shard and two peers, in which everything may be late or lost.
+//! Beside that exclusive shard, each peer owns an affinity shard that never moves.
 
 use std::collections::VecDeque;
 
@@ -8,6 +9,16 @@ use super::*;
 
 const DRIFT: Duration = Duration::from_secs(1);
 const SUSPECT: Duration = Duration::from_secs(5);
+
+/// Returns a snapshot with the exclusive shard and both affinity shards.
+fn snapshot(revision: u64, exclusive: v1::Shard) -> Event {
+    let cache = |number, owner| v1::Shard {
+        namespace: "cache".to_owned(),
+        shard: number,
+        ..with_affinity(shard(owner, 1))
+    };
+    whole(revision, vec![exclusive, cache(0, "a"), cache(1, "b")])
+}
 
 /// One of the two peers, and what is on its way to and from it.
 struct Node {
@@ -24,7 +35,7 @@ struct Node {
     /// Answers on their way.
     answers: VecDeque<Event>,
     acks: VecDeque<Acknowledgement>,
-    stops: usize,
+    stops: VecDeque<ShardKey>,
     preparations: VecDeque<u64>,
     // As the mesh sees it.
     heard: Duration,
@@ -38,12 +49,12 @@ impl Node {
             core: Core::new(name),
             thorough: Core::new(name),
             name,
-            coming: VecDeque::from([begun(1), whole(1, vec![shard])]),
+            coming: VecDeque::from([begun(1), snapshot(1, shard)]),
             asks: false,
             beats: VecDeque::new(),
             answers: VecDeque::new(),
             acks: VecDeque::new(),
-            stops: 0,
+            stops: VecDeque::new(),
             preparations: VecDeque::new(),
             heard: Duration::ZERO,
             suspected: None,
@@ -60,14 +71,27 @@ impl Node {
             "{} overlooked something",
             self.name
         );
+        let has_lease = self.core.lease_until().is_some_and(|until| now < until);
+        assert!(has_lease || !self.core.is_confirmed());
+        let serves_exclusive = self.core.serving().contains_key(&key());
+        assert!(self.core.is_confirmed() || !serves_exclusive, "served on a belief");
+        assert!(!self.core.has_affinity(&key()));
+        assert!(self.core.wake().is_none_or(|at| now < at), "the task would spin");
         for action in actions {
             match action {
                 Action::Beat { .. } => self.beats.push_back(now),
-                Action::Stop { .. } => self.stops += 1,
+                Action::Stop { shard, why, .. } => {
+                    assert!(
+                        shard == key() || has_lease && why == Why::Token,
+                        "affinity stopped: {why:?}"
+                    );
+                    self.stops.push_back(shard);
+                }
                 Action::Prepare { begun, .. } => self.preparations.push_back(begun),
                 Action::Acknowledge(ack) => self.acks.push_back(ack),
                 Action::Follow(_) => self.asks = true,
-                Action::Start { .. } | Action::Abandon { .. } => {}
+                Action::Start { shard, .. } => assert!(has_lease, "{shard} started without a lease"),
+                Action::Abandon { .. } => {}
             }
         }
     }
@@ -148,7 +172,7 @@ impl World {
     /// A watch from its beginning.
     fn watch(&self) -> [Event; 2] {
         let shard = self.of_now(self.shard.clone());
-        [begun(self.mesh_epoch), whole(self.revision, vec![shard])]
+        [begun(self.mesh_epoch), snapshot(self.revision, shard)]
     }
 
     fn restore(&mut self, back: usize) {
@@ -201,9 +225,8 @@ impl World {
                 }
             }
             Happens::Stopped(at) => {
-                if self.nodes[at].stops > 0 {
-                    self.nodes[at].stops -= 1;
-                    self.nodes[at].tell(now, Event::Stopped { shard: key() });
+                if let Some(shard) = self.nodes[at].stops.pop_front() {
+                    self.nodes[at].tell(now, Event::Stopped { shard });
                 }
             }
             Happens::Prepared(at) => {
@@ -389,6 +412,11 @@ proptest! {
         let mut world = World::new();
         story.into_iter().for_each(|next| world.step(next));
     }
+}
+
+proptest! {
+    // Each case adds 2,800 steps to its story.
+    #![proptest_config(ProptestConfig::with_cases(500))]
 
     /// Once everything arrives, the owner serves, whatever was before.
     #[test]
@@ -407,6 +435,7 @@ proptest! {
         prop_assert!(world.last.is_some());
         let serving: Vec<_> = world.nodes.iter().filter(|node| node.serves(world.now).is_some()).collect();
         prop_assert_eq!(serving.len(), 1);
+        prop_assert_eq!(world.nodes.iter().map(|node| node.core.serving().len()).sum::<usize>(), 3);
         prop_assert_eq!(serving[0].name, world.shard.owner.as_str());
     }
 }

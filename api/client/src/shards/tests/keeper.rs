@@ -17,8 +17,7 @@ use tokio::{
 
 use super::{
     super::{
-        Heard, Options,
-        follow::Start,
+        Heard, Options, Start,
         keep::{About, Shared},
         keeper::{Keeper, Outside, WRITE_EVERY, WRITE_IDLE_EVERY},
     },
@@ -41,7 +40,8 @@ impl Outside for World {
     }
 
     fn write(&self, _: &Path, saved: &Saved) -> io::Result<()> {
-        self.wrote.send(saved.clone()).unwrap();
+        // The last write may come after the test has dropped its receiver.
+        drop(self.wrote.send(saved.clone()));
         if let Some(hangs) = &self.hangs {
             // An error says that nobody is there.
             let _ = hangs.lock().recv();
@@ -51,7 +51,7 @@ impl Outside for World {
 }
 
 /// A keeper that runs.
-struct Kept {
+pub(super) struct Kept {
     shared: Arc<Shared>,
     tell: mpsc::Sender<Heard>,
     written: mpsc::UnboundedReceiver<Saved>,
@@ -84,6 +84,21 @@ impl Kept {
         }
     }
 
+    pub(super) fn empty() -> Self {
+        Self::start(None, Start::default(), View::default())
+    }
+
+    pub(super) fn map(&self) -> ShardMap {
+        let kept = super::super::keep::Kept::reading(Arc::clone(&self.shared));
+        ShardMap { kept }
+    }
+
+    /// Delivers an event. The paused clock advances only after the keeper has handled it.
+    pub(super) async fn deliver(&self, heard: Heard) {
+        self.tell.send(heard).await.unwrap();
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+
     async fn begins(&self, mesh: &str, epoch: u64) {
         let mesh = mesh.to_owned();
         self.tell.send(Heard::Begun { mesh, epoch }).await.unwrap();
@@ -101,7 +116,7 @@ impl Kept {
     }
 }
 
-fn orders(revision: u64) -> Update {
+pub(super) fn orders(revision: u64) -> Update {
     let shards = (0..4).map(|index| shard("orders", index, "a", 1, 10)).collect();
     Update::Whole { revision, shards }
 }

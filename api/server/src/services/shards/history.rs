@@ -78,7 +78,7 @@ impl Api {
         for entry in &mut found {
             explain(entry, mesh);
             if let Some(shard) = &mut entry.shard {
-                shard.owner_endpoints = convert::owner_endpoints(mesh, &shard.owner);
+                convert::add_routing(shard, mesh);
             }
         }
         // What is gone has a history as long as it is kept.

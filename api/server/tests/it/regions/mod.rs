@@ -112,7 +112,7 @@ async fn seed(from: &World, to: &World) {
     settle(to).await;
 }
 
-async fn replicate(from: &World, to: &World) {
+pub async fn replicate(from: &World, to: &World) {
     let (source, target) = (from.leader().handle.view(), &to.leader().handle);
     let units = source
         .raw_units(target.view().position().revision.next(), 64, 1 << 20)

@@ -414,6 +414,8 @@ fn tokens_that_prove_nothing(mesh: &Mesh) {
             };
             let fields = if method.input.get_field_by_name("shard").is_some() {
                 json!({ "namespace": id, "shard": 0 })
+            } else if method.name == "JoinPeer" {
+                json!({ "service": id })
             } else if method.name.contains("Member") || fields == json!({}) {
                 fields
             } else {

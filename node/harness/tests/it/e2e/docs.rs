@@ -106,6 +106,12 @@ fn commands(text: &str) -> Vec<String> {
     commands
 }
 
+/// Removes the README's quick start, which `./check packages` runs from the package files.
+fn without_quick_start(text: &str) -> String {
+    let sections = text.split_inclusive("\n## ");
+    sections.filter(|part| !part.starts_with("Quick start\n")).collect()
+}
+
 /// A comment begins with `#` after two blanks, as the documents write it.
 fn without_comment(command: &str) -> String {
     command.split("  #").next().unwrap_or_default().trim().to_owned()
@@ -140,7 +146,7 @@ fn every_command_in_the_documents_works() {
                 .ok()
                 .unwrap();
         }
-        for command in commands(&fs::read_to_string(&document).unwrap()) {
+        for command in commands(&without_quick_start(&fs::read_to_string(&document).unwrap())) {
             let name = document.strip_prefix(root()).unwrap().display().to_string();
             run += usize::from(runs(&mesh, &name, &command));
         }

@@ -25,6 +25,7 @@ use super::{
 };
 
 mod driver;
+mod join;
 mod plans;
 mod replication;
 mod rows;
@@ -394,6 +395,7 @@ fn request_for(rpc: &str, peer: &str) -> Value {
         .collect::<BTreeSet<_>>();
     match rpc {
         "RegisterPeer" => registration(peer),
+        "JoinPeer" => json!({ "service": peer, "endpoints": ["127.0.0.1:1"] }),
         "CanI" => json!({ "what": "peers.drain" }),
         "RemoveMember" | "PromoteMember" => json!({ "id": 77 }),
         "InviteMember" => json!({}),

@@ -7,7 +7,8 @@ use super::tree::File;
 /// Folder → the folders it may depend on directly; what those depend on is allowed with them.
 const ARROWS: &[(&str, &[&str])] = &[
     ("proto", &[]),
-    ("statemachine", &[]),
+    ("statemachine/rules", &[]),
+    ("statemachine", &["statemachine/rules"]),
     ("raft", &["statemachine", "proto"]),
     ("raft/rocksdb", &["raft"]),
     // Only openraft depends on it, by the name of what it stands in for.
@@ -19,6 +20,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("api/server", &["raft", "api/records", "api/quic"]),
     ("replication", &["raft", "api/records"]),
     ("api/client", &["api/records", "api/quic"]),
+    ("api/meshkit", &["api/client"]),
     (
         "node",
         &["controllers", "replication", "api/server", "api/quic", "raft/rocksdb"],
@@ -30,6 +32,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("chaos/fuzz", &[]),
     ("jepsen-style-tests", &["api/client", "node/harness"]),
     ("samples/scorer", &["node"]),
+    ("samples/lease", &["api/meshkit"]),
     ("bench", &["api/client", "node/harness"]),
 ];
 
@@ -37,6 +40,9 @@ const ARROWS: &[(&str, &[&str])] = &[
 const STORAGE: [&str; 2] = ["raft/Cargo.toml", "raft/rocksdb/Cargo.toml"];
 
 fn package_of(folder: &str) -> String {
+    if folder == "api/meshkit" {
+        return "meshkit".to_owned();
+    }
     // `raft/rocksdb` is meshkit-raft-rocksdb.
     format!("meshkit-{}", folder.replace('/', "-"))
 }

@@ -63,7 +63,7 @@ fn found(file: &File, name: &str) -> Vec<String> {
 pub fn impure(sources: &[File]) -> Vec<String> {
     let core = sources
         .iter()
-        .filter(|file| file.path.starts_with("statemachine/src/") && !file.is_test());
+        .filter(|file| file.path.starts_with("statemachine/") && !file.is_test());
     let mut complaints = Vec::new();
     for file in core {
         for (name, what) in IMPURE {

@@ -10,6 +10,7 @@ mod circles;
 mod errors;
 mod imports;
 mod protection;
+mod sdk_tree;
 mod source;
 mod tree;
 

@@ -197,7 +197,10 @@ fn stale_etag(world: &World<'_>, row: &Row, wire: Wire) {
             let came = send();
             let reply = refused(&of, &came, "etag_mismatch");
             measured(&of, &came);
-            let made = matches!(row.rpc, "RegisterPeer" | "ApplyCluster" | "CreateNamespace");
+            let made = matches!(
+                row.rpc,
+                "RegisterPeer" | "JoinPeer" | "ApplyCluster" | "CreateNamespace"
+            );
             assert_eq!(
                 reply["currentEtag"].is_string() && reply["currentEtag"] != "",
                 !made,
@@ -227,6 +230,11 @@ fn replay(world: &World<'_>, row: &Row, wire: Wire) {
     );
     expect_success(world, row, wire, of.clone(), &ask, &first);
     let again = send();
+    if row.rpc == "LeavePeer" {
+        // The first call ended the secret.
+        refused(&of, &again, "unauthenticated");
+        return;
+    }
     assert!(again.reply.is_ok(), "{of}: {:?}", again.reply);
     assert_eq!(again.reply.header("mesh-replayed"), "true", "{of}: {:?}", again.reply);
     // What is no record is shown as it is now.
@@ -344,7 +352,10 @@ fn scopes(world: &World<'_>, table: &[Row]) {
                 came.reply
             );
             world.expect(name(row, wire, "nobody"), row.rpc, wire, "read", &came, Trail::Nothing);
-            let needed = method(row.rpc).scope;
+            // An admin may join any service.
+            let needed = Some(method(row.rpc).scope)
+                .filter(|scope| *scope != Scope::Join)
+                .unwrap_or(Scope::Admin);
             // What a peer may do, nobody else may.
             let lacks = |holds: &str| needed == Scope::Peer || Scope::parse(holds).unwrap() < needed;
             let below = PEOPLE.iter().filter(|(_, holds)| lacks(holds));
@@ -381,6 +392,7 @@ fn lacking(row: &Row, who: &'static str) -> Ask {
         .collect();
     let request = match row.rpc {
         "RemoveMember" | "PromoteMember" => serde_json::json!({ "id": 77 }),
+        "JoinPeer" => serde_json::json!({ "service": "unknown" }),
         "AddMember" | "InviteMember" => serde_json::json!({ "id": 77 }),
         _ if fields.iter().any(|field| field == "shard") && !method(row.rpc).form.is_stream() => {
             serde_json::json!({ "namespace": "nobody", "shard": 0 })

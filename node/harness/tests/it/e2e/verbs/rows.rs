@@ -6,7 +6,7 @@ use node_harness::wait_until;
 use serde_json::json;
 
 use super::{
-    plans, replication, shards,
+    join, plans, replication, shards,
     world::{Ask, World},
 };
 use crate::e2e::world::{SOON, registration, unique};
@@ -136,6 +136,7 @@ pub fn all() -> Vec<Row> {
         shards::reads(),
         shards::namespaces(),
         shards::shards(),
+        join::rows(),
         approvals(),
         clusters(),
         replication::rows(),

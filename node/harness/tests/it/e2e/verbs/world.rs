@@ -146,6 +146,8 @@ impl<'a> World<'a> {
         };
         let peer = format!("spiffe://{}/peer/{TARGET}", mesh.info().mesh);
         world.subjects.insert("peer", peer);
+        let joined = format!("spiffe://{}/peer/{}", mesh.info().mesh, super::join::LEAVER);
+        world.subjects.insert("joined", joined);
         for who in ["read", "observe", "operate", "admin", "admin2"] {
             let told = caller(mesh, leader, Wire::H2, who).call("CanI", json!({ "what": "mesh.read" }));
             world.subjects.insert(who, told.ok().str("principal").to_owned());
@@ -185,7 +187,8 @@ impl<'a> World<'a> {
         let method = method(rpc);
         let request_id = unique("verbs-request");
         let mut at = self.at(node, wire).with("mesh-request-id", &request_id);
-        if let Some(who) = ask.who {
+        // A joined peer's secret is among the request's headers.
+        if let Some(who) = ask.who.filter(|who| *who != "joined") {
             at = at.bearer(match who {
                 "peer" => &self.shards.alive.tokens[TARGET],
                 who => self.mesh.info().tokens.by_name()[who],

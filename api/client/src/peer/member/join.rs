@@ -1,0 +1,182 @@
+//! The options of a join.
+
+use std::{future::IntoFuture, sync::Arc, time::Duration};
+
+use futures::future::BoxFuture;
+use proto::v1::JoinPeerRequest;
+use tokio::sync::{oneshot, watch};
+
+use super::{
+    Member,
+    isolated::{Isolated, Spawn, spawn_thread},
+    registrar::Registrar,
+    supervisor::Supervisor,
+    task_lost,
+};
+use crate::{
+    Client, Context, Error, Result,
+    context::{Environment, Flags},
+    peer::{Duty, Report, STOP_WITHIN, Serving, run::PERIOD_MAX},
+};
+
+/// The default of [`Join::timeout`] and [`Join::callback_timeout`].
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A join that has not begun yet. Await it to get the [`Member`].
+#[must_use = "a join does nothing until it is awaited"]
+pub struct Join {
+    request: JoinPeerRequest,
+    client: Option<Client>,
+    duty: Option<Arc<dyn Duty>>,
+    report: Arc<dyn Fn() -> Report + Send + Sync>,
+    timeout: Duration,
+    callback_timeout: Duration,
+    stop_within: Duration,
+}
+
+impl Join {
+    pub(in crate::peer) fn new(service: String, endpoint: String) -> Self {
+        Self {
+            request: JoinPeerRequest {
+                service,
+                endpoints: vec![endpoint],
+                nonce: rand::random::<[u8; 32]>().into(),
+                ..JoinPeerRequest::default()
+            },
+            client: None,
+            duty: None,
+            report: Arc::new(Report::default),
+            timeout: TIMEOUT,
+            callback_timeout: TIMEOUT,
+            stop_within: STOP_WITHIN,
+        }
+    }
+
+    /// Calls `duty` when shards come and go. Without one, a move does not wait for requests that are in progress.
+    ///
+    /// Each call begins on a thread of its own and may block there. The futures that it returns must not block.
+    /// A shard can be claimed once [`Duty::start`] has returned.
+    pub fn duty(mut self, duty: Arc<dyn Duty>) -> Self {
+        self.duty = Some(duty);
+        self
+    }
+
+    /// Uses this client instead of the context file and the `MESH_*` variables.
+    pub fn client(mut self, client: Client) -> Self {
+        self.client = Some(client);
+        self
+    }
+
+    /// Sets the peer's name. The default is `MESH_PEER_NAME`, or else a name such as `orders-10.0.0.7-8443`.
+    pub fn name(mut self, name: impl Into<String>) -> Self {
+        self.request.id = name.into();
+        self
+    }
+
+    /// Sets the peer's region.
+    pub fn region(mut self, region: impl Into<String>) -> Self {
+        self.request.region = region.into();
+        self
+    }
+
+    /// Sets the peer's zone.
+    pub fn zone(mut self, zone: impl Into<String>) -> Self {
+        self.request.zone = zone.into();
+        self
+    }
+
+    /// Adds a label, which the selectors of namespaces can match.
+    pub fn label(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
+        self.request.labels.insert(key.into(), value.into());
+        self
+    }
+
+    /// Sets the peer's share of the shards, relative to the default of 100.
+    pub fn weight(mut self, weight: u32) -> Self {
+        self.request.weight = weight;
+        self
+    }
+
+    /// Limits the wait for the control plane, for a rate limit and for a name in use; 30 s by default, a day at most.
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout.min(PERIOD_MAX);
+        self
+    }
+
+    /// Limits each call of the [`Duty`]; 30 s by default.
+    /// A late `prepare` refuses its move. A late `start` or `stop` ends the member.
+    pub fn callback_timeout(mut self, timeout: Duration) -> Self {
+        self.callback_timeout = timeout;
+        self
+    }
+
+    /// Calls `report` for every heartbeat; it must not block.
+    pub fn reports(mut self, report: impl Fn() -> Report + Send + Sync + 'static) -> Self {
+        self.report = Arc::new(report);
+        self
+    }
+
+    /// Limits the hand-over in [`Member::stop`], as [`Peer::stop_within`](crate::Peer::stop_within) does.
+    pub fn stop_within(mut self, within: Duration) -> Self {
+        self.stop_within = within;
+        self
+    }
+
+    /// Joins through `registrar`. If this future is dropped, the member's task leaves again.
+    pub(in crate::peer) async fn through(
+        mut self,
+        registrar: Arc<dyn Registrar>,
+        environment: &Environment,
+        spawn: Spawn,
+    ) -> Result<Member> {
+        if self.timeout.is_zero() || self.callback_timeout.is_zero() {
+            return Err(Error::invalid("cannot join: a timeout is 0", "give one such as 30s"));
+        }
+        if self.request.id.is_empty() {
+            self.request.id = environment.read("MESH_PEER_NAME")?.unwrap_or_default().to_owned();
+        }
+        let service = self.request.service.as_str().into();
+        let serving = Serving::default();
+        let (stop, stop_signal) = watch::channel(false);
+        let (report_outcome, outcome) = watch::channel(None);
+        let (report_join, joined) = oneshot::channel();
+        let failure = watch::Sender::new(None);
+        let isolate = |duty| Isolated::new(duty, self.callback_timeout, spawn, failure.clone());
+        let supervisor = Supervisor {
+            registrar,
+            request: self.request,
+            duty: self.duty.map(isolate),
+            serving: serving.clone(),
+            report: self.report,
+            timeout: self.timeout,
+            stop_within: self.stop_within,
+            stop: stop_signal,
+            failure,
+            pending_join: Some(report_join),
+        };
+        tokio::spawn(async move { report_outcome.send_replace(Some(supervisor.run().await)) });
+        Ok(Member {
+            id: joined.await.map_err(|_| task_lost())??.into(),
+            service,
+            serving,
+            stop,
+            outcome,
+        })
+    }
+}
+
+impl IntoFuture for Join {
+    type Output = Result<Member>;
+    type IntoFuture = BoxFuture<'static, Result<Member>>;
+
+    fn into_future(mut self) -> Self::IntoFuture {
+        Box::pin(async move {
+            let environment = Environment::from_process();
+            let client = match self.client.take() {
+                Some(client) => client,
+                None => Client::new(&Context::load(&Flags::default(), &environment)?)?,
+            };
+            self.through(Arc::new(client), &environment, spawn_thread).await
+        })
+    }
+}

@@ -1,0 +1,90 @@
+//! A peer that registers itself with the credential that all processes of its service share.
+
+mod isolated;
+mod join;
+pub(super) mod registrar;
+mod supervisor;
+
+use std::{collections::BTreeMap, fmt, sync::Arc};
+
+use tokio::sync::watch;
+
+use super::{Claim, Serving, ShardKey};
+use crate::{Error, Result, shards::Token};
+
+pub use join::Join;
+
+/// A process that has joined a service; see [`Peer::join`](super::Peer::join). Cheap to clone.
+///
+/// A background task sends heartbeats, follows the member's shards, and joins again if the mesh has forgotten the member.
+/// Dropping the last clone begins [`Member::stop`] without waiting for it.
+#[derive(Clone)]
+#[must_use = "a member leaves its service when it is dropped"]
+pub struct Member {
+    id: Arc<str>,
+    service: Arc<str>,
+    serving: Serving,
+    stop: watch::Sender<bool>,
+    outcome: watch::Receiver<Option<Result<()>>>,
+}
+
+impl Member {
+    /// Returns the peer's name.
+    pub fn id(&self) -> &str {
+        &self.id
+    }
+
+    /// Returns the shards that the member serves now, with their fencing tokens.
+    pub fn shards(&self) -> BTreeMap<ShardKey, Token> {
+        self.serving.tokens()
+    }
+
+    /// Returns the claim to a key of the namespace that has the service's name; `None` if the request must be refused.
+    pub fn claim(&self, key: impl AsRef<[u8]>) -> Option<Claim> {
+        self.claim_in(&self.service, key)
+    }
+
+    /// Returns the claim to a key of any namespace of the service; `None` if the request must be refused.
+    pub fn claim_in(&self, namespace: &str, key: impl AsRef<[u8]>) -> Option<Claim> {
+        self.serving.claim_key(namespace, key.as_ref())
+    }
+
+    /// Returns the handle that looks shards up by number and records their load.
+    pub fn serving(&self) -> Serving {
+        self.serving.clone()
+    }
+
+    /// Waits until the member has ended. Cancel-safe.
+    ///
+    /// # Errors
+    /// The mesh's refusal to take the member back, or the failure of its [`Duty`](super::Duty). The process should then exit.
+    pub async fn wait(&self) -> Result<()> {
+        let mut outcome = self.outcome.clone();
+        let outcome = outcome.wait_for(Option::is_some).await;
+        let outcome = outcome.ok().and_then(|outcome| outcome.clone());
+        outcome.unwrap_or_else(|| Err(task_lost()))
+    }
+
+    /// Hands the shards over as [`Peer::run`](super::Peer::run) does, and frees the name. Keep serving until this returns.
+    ///
+    /// # Errors
+    /// As [`Member::wait`]. If a [`Duty::stop`](super::Duty::stop) did not complete, the name stays taken until the lease expires.
+    pub async fn stop(&self) -> Result<()> {
+        self.stop.send_replace(true);
+        self.wait().await
+    }
+}
+
+impl fmt::Debug for Member {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Member")
+            .field("id", &self.id)
+            .field("service", &self.service)
+            .finish_non_exhaustive()
+    }
+}
+
+fn task_lost() -> Error {
+    let detail = "the member's task panicked, or its runtime was shut down";
+    Error::local("internal", tonic::Code::Internal, detail, "")
+}

@@ -1,0 +1,211 @@
+//! A member's task: it joins, runs the peer, joins again after a refusal, and leaves.
+
+use std::{pin::pin, sync::Arc, time::Duration};
+
+use futures::future::BoxFuture;
+use proto::v1::JoinPeerRequest;
+use tokio::{
+    sync::{oneshot, watch},
+    time::{Instant, sleep_until, timeout},
+};
+
+use super::{
+    isolated::Isolated,
+    registrar::{Admission, Registrar},
+};
+use crate::{
+    Error, Result, duration,
+    peer::{
+        Peer, Report, Serving, Wire,
+        callbacks::NoDuty,
+        run::{self, Contact},
+    },
+};
+
+const BACKOFF_MIN: Duration = Duration::from_millis(200);
+const BACKOFF_MAX: Duration = Duration::from_secs(2);
+/// The time limit of one `JoinPeer` call. A stop waits for the call, because leaving needs the secret that it returns.
+const ATTEMPT_MAX: Duration = Duration::from_secs(5);
+
+pub(super) struct Supervisor {
+    pub(super) registrar: Arc<dyn Registrar>,
+    pub(super) request: JoinPeerRequest,
+    pub(super) duty: Option<Isolated>,
+    pub(super) serving: Serving,
+    pub(super) report: Arc<dyn Fn() -> Report + Send + Sync>,
+    pub(super) timeout: Duration,
+    pub(super) stop_within: Duration,
+    /// True or closed once the program wants the member to stop.
+    pub(super) stop: watch::Receiver<bool>,
+    /// The error that ends the member without a hand-over.
+    pub(super) failure: watch::Sender<Option<Error>>,
+    /// Takes the peer's name or the error to the caller of the join; `None` once the join has returned.
+    pub(super) pending_join: Option<oneshot::Sender<Result<String>>>,
+}
+
+impl Supervisor {
+    pub(super) async fn run(mut self) -> Result<()> {
+        let mut leave = None;
+        let result = self.take_part(&mut leave).await;
+        // An invalid secret means that an earlier attempt succeeded, or that the mesh has dropped the peer.
+        if let Some(leave) = leave
+            && let Err(error) = leave.await
+            && error.code() != "unauthenticated"
+        {
+            tracing::warn!(peer = self.request.id, %error, "cannot leave: the name stays taken until the lease expires");
+        }
+        let Err(error) = &result else { return result };
+        if let Some(join) = self.pending_join {
+            join.send(Err(error.clone())).ok();
+        } else {
+            tracing::error!(peer = self.request.id, %error, "member failed and serves no shards");
+            if let Some(duty) = &self.duty {
+                duty.report_failure(error.clone()).await;
+            }
+        }
+        result
+    }
+
+    /// Runs until the member stops or fails. Sets `leave` only while it is safe to free the name.
+    async fn take_part(&mut self, leave: &mut Option<BoxFuture<'static, Result<()>>>) -> Result<()> {
+        let deadline = Instant::now() + self.timeout;
+        let contact = watch::Sender::default();
+        while let Some(admission) = self.register(deadline).await? {
+            self.request.id = admission.id;
+            contact.send_modify(Contact::restart);
+            let has_stopped_all = self.serve(admission.wire, &contact, deadline).await;
+            *leave = has_stopped_all.then_some(admission.leave);
+            if let Some(error) = self.failure.borrow().clone() {
+                return Err(error);
+            }
+            if !has_stopped_all {
+                let detail = "cannot leave: a `Duty::stop` panicked or did not finish in time";
+                let hint = "end the process; its shards move once its lease has expired";
+                return Err(Error::local("internal", tonic::Code::Internal, detail, hint));
+            }
+            if self.stops_during(jitter(BACKOFF_MAX)).await {
+                break;
+            }
+            if self.pending_join.is_some() && Instant::now() >= deadline {
+                return Err(self.no_contact(&contact.borrow()));
+            }
+            tracing::warn!(peer = self.request.id, "heartbeat refused: joining again");
+        }
+        Ok(())
+    }
+
+    /// Calls `JoinPeer` until it succeeds. Returns `None` if the member is stopped first.
+    ///
+    /// The first join ends at `first_deadline`. A later one outwaits any outage, but not another process with its name.
+    async fn register(&self, first_deadline: Instant) -> Result<Option<Admission>> {
+        let mut deadline = self.pending_join.is_some().then_some(first_deadline);
+        let mut backoff = BACKOFF_MIN;
+        let mut previous: Option<Error> = None;
+        loop {
+            let left = deadline.map_or(ATTEMPT_MAX, |deadline| deadline - Instant::now());
+            let within = left.clamp(BACKOFF_MIN, ATTEMPT_MAX);
+            let error = match self.registrar.join(self.request.clone(), within).await {
+                Ok(admission) => return Ok(Some(admission)),
+                Err(error) if is_transient(&error) => error,
+                Err(error) => return Err(error),
+            };
+            if previous.is_none() {
+                tracing::warn!(service = self.request.service, %error, "cannot join yet: retrying");
+            }
+            if error.code() == "name_in_use" {
+                deadline.get_or_insert(Instant::now() + self.timeout);
+            }
+            // The last call has little time, and its timeout must not hide the mesh's reason.
+            let error = match previous {
+                Some(previous) if error.code() == "deadline_exceeded" => previous,
+                Some(_) | None => error,
+            };
+            let retry_after = Duration::from_millis(error.problem().retry_after_ms.into());
+            let pause = jitter(backoff).max(retry_after.min(self.timeout));
+            let pause = deadline.map_or(pause, |deadline| pause.min(deadline - Instant::now()));
+            if self.stops_during(pause).await {
+                return Ok(None);
+            }
+            if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+                return Err(error.with_detail(&format!("; tried to join for {}", duration::format(self.timeout))));
+            }
+            backoff = (backoff * 2).min(BACKOFF_MAX);
+            previous = Some(error);
+        }
+    }
+
+    /// Runs the peer until it is stopped, fails or is refused. Returns true if all work on its shards has ended.
+    async fn serve(&mut self, wire: Arc<dyn Wire>, contact: &watch::Sender<Contact>, deadline: Instant) -> bool {
+        let peer = Peer {
+            id: self.request.id.clone(),
+            wire,
+            callbacks: match &self.duty {
+                Some(duty) => Arc::new(duty.clone()),
+                None => Arc::new(NoDuty),
+            },
+            serving: self.serving.clone(),
+            report: Arc::clone(&self.report),
+            stop_within: self.stop_within,
+            hands_over: true,
+        };
+        let stop = until(self.stop.clone(), |stop| *stop);
+        let abort = until(self.failure.subscribe(), Option::is_some);
+        let mut running = pin!(run::run(peer, stop, abort, Some(contact.clone())));
+        if self.pending_join.is_some() {
+            let failure = tokio::select! {
+                biased;
+                () = until(self.stop.clone(), |stop| *stop) => {
+                    Some(Error::local("interrupted", tonic::Code::Cancelled, "the join was cancelled", ""))
+                }
+                () = until(contact.subscribe(), Contact::is_complete) => None,
+                has_stopped_all = &mut running => return has_stopped_all,
+                () = sleep_until(deadline) => Some(self.no_contact(&contact.borrow())),
+            };
+            if failure.is_some() {
+                self.failure.send_replace(failure);
+            } else if let Some(join) = self.pending_join.take() {
+                join.send(Ok(self.request.id.clone())).ok();
+            }
+        }
+        running.await
+    }
+
+    /// Sleeps for `pause`, or returns true as soon as the member is stopped.
+    async fn stops_during(&self, pause: Duration) -> bool {
+        timeout(pause, until(self.stop.clone(), |stop| *stop)).await.is_ok()
+    }
+
+    fn no_contact(&self, contact: &Contact) -> Error {
+        let missing = if contact.has_heartbeat {
+            "view of its shards"
+        } else {
+            "response to a heartbeat"
+        };
+        let (peer, waited) = (&self.request.id, duration::format(self.timeout));
+        let detail = format!("cannot join: peer {peer} got no {missing} within {waited}");
+        let error = Error::deadline(detail, "see `mesh status`, or raise `Join::timeout`");
+        match &contact.last_error {
+            Some(last) => error.with_detail(&format!("; last error: {}: {}", last.code(), last.detail())),
+            None => error,
+        }
+    }
+}
+
+/// Resolves when the value meets the condition, or the channel is closed.
+async fn until<T>(mut receiver: watch::Receiver<T>, condition: fn(&T) -> bool) {
+    receiver.wait_for(condition).await.ok();
+}
+
+/// Returns true if waiting may help. The nonce makes a retry safe even if the outcome is unknown.
+fn is_transient(error: &Error) -> bool {
+    error.retryable()
+        || error.status() == tonic::Code::Unavailable
+        || matches!(
+            error.code(),
+            "unavailable" | "deadline_exceeded" | "rate_limited" | "name_in_use"
+        )
+}
+
+fn jitter(pause: Duration) -> Duration {
+    rand::random_range(pause / 2..=pause)
+}

@@ -1,0 +1,115 @@
+//! Routes keys to the peers that own them.
+//!
+//! A [`Router`] follows the shard map of one namespace and looks keys up in memory. It keeps routing from its last map
+//! while the control plane is unreachable. It does not connect to owners: the application brings its own protocol.
+
+mod call;
+mod connect;
+
+use std::{fmt, sync::Arc};
+
+use tonic::Code;
+
+pub use self::connect::RouterBuilder;
+use crate::{
+    Error, Result, ShardMap,
+    shards::{Located, Miss, Standing, Token},
+};
+
+/// Finds the owner of a key. Clones share one map, and dropping the last clone ends its watch.
+#[derive(Clone)]
+pub struct Router {
+    map: ShardMap,
+    namespace: Arc<str>,
+}
+
+impl Router {
+    /// Creates a router on an existing map, such as a map of all namespaces or a [`ShardMap::fixed`] in a test.
+    pub fn from_map(map: ShardMap, namespace: &str) -> Self {
+        let namespace = namespace.into();
+        Self { map, namespace }
+    }
+
+    /// Returns the route to the owner of `key`. It never waits and takes no lock.
+    ///
+    /// # Errors
+    /// `unavailable` (retryable) if the key's shard has no owner or is disabled. `not_found` if the namespace was deleted.
+    pub fn owner(&self, key: impl AsRef<[u8]>) -> Result<Route> {
+        // Read before the map, so that a later confirmation is never applied to an earlier map.
+        let believed = self.believed();
+        let namespace = &self.namespace;
+        let reason = match self.map.locate(namespace, key.as_ref()) {
+            Ok(located) if located.owner().is_some() => return Ok(Route { located, believed }),
+            Ok(located) if located.cell().owner.is_some() => format!("shard {} is disabled", located.shard()),
+            Ok(located) => format!("shard {} has no owner", located.shard()),
+            Err(Miss::Namespace) if !believed => return Err(unknown_namespace(namespace)),
+            Err(miss) => miss.to_string(),
+        };
+        let detail = format!("cannot route a key of namespace {namespace:?}: {reason}");
+        let hint = format!("check that a member runs, and see `mesh shards list --namespace {namespace}`");
+        Err(Error::local("unavailable", Code::Unavailable, detail, hint).into_retryable())
+    }
+
+    /// Returns true if the map may be out of date: its watch is broken, still catching up, or silent for 3 s.
+    pub fn believed(&self) -> bool {
+        !self.map.is_current()
+    }
+
+    /// Returns the map's revision and age, and the latest errors of its watch and its cache file.
+    pub fn standing(&self) -> Standing {
+        self.map.standing()
+    }
+
+    /// Ends the watch for all clones, and writes the cache file a last time.
+    pub async fn close(self) {
+        self.map.close().await;
+    }
+}
+
+impl fmt::Debug for Router {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Router")
+            .field("namespace", &self.namespace)
+            .finish_non_exhaustive()
+    }
+}
+
+/// The owner of a key at the time of a lookup.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Route {
+    located: Located,
+    believed: bool,
+}
+
+impl Route {
+    /// Returns the owner's id.
+    pub fn peer(&self) -> &str {
+        self.located.owner().unwrap_or_default()
+    }
+
+    /// Returns the owner's endpoints as `host:port`, in order of preference. Nodes of release 0.1.0 send none.
+    pub fn endpoints(&self) -> &[String] {
+        self.located.endpoints()
+    }
+
+    /// Returns the number of the key's shard.
+    pub fn shard(&self) -> u32 {
+        self.located.shard()
+    }
+
+    /// Returns the shard's fencing token.
+    pub fn token(&self) -> Token {
+        self.located.token()
+    }
+
+    /// Returns true if the route comes from a map that may be out of date: see [`Router::believed`].
+    pub fn believed(&self) -> bool {
+        self.believed
+    }
+}
+
+fn unknown_namespace(namespace: &str) -> Error {
+    let detail = format!("cannot route keys: namespace {namespace:?} does not exist");
+    let hint = format!("create it with `mesh namespaces create {namespace} --shards 64 --service {namespace}`");
+    Error::local("not_found", Code::NotFound, detail, hint)
+}

@@ -1,0 +1,104 @@
+//! The resume rules of a shard watch, without IO. `api/vectors/resume.json` specifies them.
+
+use proto::v1::{WatchMessage, watch_message::Message};
+
+use super::feed::{Feed, Known, Update};
+use crate::Error;
+
+/// What a watch on shards brings.
+#[derive(Debug)]
+pub enum Heard {
+    /// A node begins to serve the watch, or the epoch rises while it runs.
+    Begun {
+        /// Of which mesh.
+        mesh: String,
+        /// At which epoch.
+        epoch: u64,
+    },
+    /// A step, and where to go on behind it.
+    Update {
+        /// What is known now.
+        update: Update,
+        /// Where to go on.
+        token: String,
+    },
+    /// A node shows what is older than what is known; another is asked.
+    Older(String),
+    /// Nothing is heard at present. It is tried again.
+    Broken(Error),
+}
+
+/// Where a watch begins.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Start {
+    /// Empty where it begins with all there is.
+    pub(crate) token: String,
+    pub(crate) known: Known,
+    pub(crate) revision: u64,
+}
+
+/// The reason to drop a stream and open another.
+pub(super) enum Reopen {
+    /// The node is behind the client.
+    Older(String),
+    /// The stream was resumed with a token of another mesh.
+    OtherMesh,
+}
+
+/// A watch's position across its streams.
+pub(super) struct Cursor {
+    feed: Feed,
+    token: String,
+}
+
+impl Cursor {
+    pub(super) fn new(start: Start) -> Self {
+        Self {
+            feed: Feed::from(start.known, start.revision),
+            token: start.token,
+        }
+    }
+
+    /// Returns the resume token for the next stream. An empty token requests a snapshot.
+    pub(super) fn token(&self) -> &str {
+        &self.token
+    }
+
+    /// Takes the error that ended a stream.
+    pub(super) fn fail(&mut self, error: Error) -> Heard {
+        self.feed.broke();
+        // The token's history is gone, so only a snapshot helps.
+        if matches!(error.code(), "compacted" | "diverged" | "token_mismatch") {
+            self.token.clear();
+        }
+        Heard::Broken(error)
+    }
+
+    /// Takes a message, and returns the events to pass on.
+    pub(super) fn advance(&mut self, mut message: WatchMessage) -> Result<Vec<Heard>, Reopen> {
+        let is_begun = matches!(message.message, Some(Message::Begun(_)));
+        let token = std::mem::take(&mut message.token);
+        let before = self.feed.known().clone();
+        let update = self.feed.take(message).map_err(|older| {
+            self.feed.broke();
+            Reopen::Older(older.0)
+        })?;
+        let Known { mesh, epoch } = self.feed.known().clone();
+        if !before.mesh.is_empty() && before.mesh != mesh && !self.token.is_empty() {
+            self.token.clear();
+            return Err(Reopen::OtherMesh);
+        }
+        let mut events = Vec::new();
+        if is_begun || epoch > before.epoch {
+            events.push(Heard::Begun { mesh, epoch });
+        }
+        if let Some(update) = update {
+            if !token.is_empty() {
+                self.token = token;
+            }
+            let token = self.token.clone();
+            events.push(Heard::Update { update, token });
+        }
+        Ok(events)
+    }
+}

@@ -1,0 +1,19 @@
+#![doc = include_str!("../README.md")]
+
+pub use api_client::{
+    peer::{Claim, Duty, Join, Member, ShardKey},
+    shards::{Token, shard_of},
+    *,
+};
+pub use futures::future::BoxFuture;
+pub use prost_types;
+pub use proto::v1;
+pub use secrecy::SecretString;
+
+/// The types that a member or a router needs. It leaves out `Error` and `Result`, which would shadow the application's own.
+pub mod prelude {
+    pub use crate::{
+        BoxFuture, Claim, Client, Duty, Member, Peer, Route, Router, ShardKey, Token,
+        peer::{Owner, Why},
+    };
+}

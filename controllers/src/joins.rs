@@ -1,0 +1,52 @@
+//! Finishes takeovers and forgets dead joined peers.
+
+use std::time::Duration;
+
+use raft::Error;
+use statemachine::{Command, FenceShards, ForgetPeers, PeerId};
+
+use crate::controller::{Controller, Node, Pace, Pass};
+
+/// The pause after a pass that changed nothing. Every commit wakes this loop.
+const PAUSE: Duration = Duration::from_millis(250);
+/// The most peers that one pass fences.
+const FENCES_MAX: usize = 4;
+
+/// Proposes [`FenceShards`] and [`ForgetPeers`] while they have work.
+pub(crate) struct Joins {
+    pace: Pace,
+}
+
+impl Joins {
+    pub fn new() -> Self {
+        Self { pace: Pace::new() }
+    }
+}
+
+impl Controller for Joins {
+    fn name(&self) -> &'static str {
+        "joins"
+    }
+
+    fn period(&self) -> Duration {
+        Duration::from_secs(1)
+    }
+
+    async fn pass(&mut self, node: &Node) -> Result<Pass, Error> {
+        if let Some(wait) = self.pace.wait() {
+            return Ok(Pass::Again(wait));
+        }
+        let view = node.handle.view();
+        let mesh = &view.state().mesh;
+        let fence = |id: &PeerId| FenceShards { id: id.clone() }.into();
+        let mut commands: Vec<Command> = mesh.peers_to_fence().take(FENCES_MAX).map(fence).collect();
+        if mesh.peers_to_forget(node.handle.mesh_time_ms()?).next().is_some() {
+            commands.push(ForgetPeers {}.into());
+        }
+        if node.propose_all("joins", commands).await? > 0 {
+            return Ok(Pass::Again(Duration::ZERO));
+        }
+        self.pace.pause(PAUSE);
+        Ok(Pass::Idle)
+    }
+}

@@ -1,0 +1,23 @@
+//! `Debug` for the join messages, without the nonce and the secret.
+
+use std::fmt;
+
+use crate::v1::{JoinPeerRequest, JoinPeerResponse};
+
+impl fmt::Debug for JoinPeerRequest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("JoinPeerRequest")
+            .field("service", &self.service)
+            .field("id", &self.id)
+            .field("endpoints", &self.endpoints)
+            .finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for JoinPeerResponse {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("JoinPeerResponse")
+            .field("peer", &self.peer)
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,57 @@
+//! `peers.fence`: raises the fencing tokens of shards that a process inherits with a name.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Effects, Handler, PeerId, Record, Rejection, View,
+    handlers::peer,
+    record::{Joined, Kind, Peer, Shard},
+};
+
+/// The most shards of one batch.
+const BATCH_MAX: usize = 200;
+
+/// Fences the next batch of shards after a takeover. The peer gets no lease until the last batch is done.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FenceShards {
+    /// The peer.
+    pub id: PeerId,
+}
+
+impl Handler for FenceShards {
+    fn action(&self) -> &'static str {
+        "peers.fence"
+    }
+
+    fn target(&self) -> Option<(Kind, String)> {
+        Some((Kind::Peer, self.id.to_string()))
+    }
+
+    fn level(&self) -> u32 {
+        3
+    }
+
+    fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
+        let before = peer(view, &self.id)?;
+        Ok(match before.joined.as_deref() {
+            Some(joined) if joined.fenced_through.is_some() => fence_batch(view, before.clone(), joined.clone()),
+            Some(_) | None => Effects::unchanged(),
+        })
+    }
+}
+
+/// Raises the tokens of the peer's next shards, and stores the peer with its progress. The peer is the first change.
+pub(super) fn fence_batch(view: &View<'_>, mut peer: Peer, mut joined: Joined) -> Effects {
+    let owned = view.mesh.owned_after(&peer.id, joined.fenced_through.as_ref());
+    let fenced = owned.take(BATCH_MAX).map(|shard| Shard {
+        epoch: shard.epoch.saturating_add(1),
+        ..Shard::clone(shard)
+    });
+    let fenced: Vec<Shard> = fenced.collect();
+    joined.fenced_through = fenced.get(BATCH_MAX - 1).map(|last| last.id.clone());
+    peer.joined = Some(Arc::new(joined));
+    let shards = fenced.into_iter().map(|shard| Record::Shard(shard.into()));
+    shards.fold(Effects::default().put(Record::Peer(peer.into())), Effects::put)
+}

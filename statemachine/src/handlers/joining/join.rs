@@ -1,0 +1,184 @@
+//! `peers.join`
+
+use core::net::SocketAddr;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::{fence::fence_batch, forget::forget};
+use crate::{
+    Effects, Event, Handler, Hash, PeerId, Record, Rejection, Rule, ServiceId, View, check,
+    handlers::room,
+    record::{Health, Joined, Kind, Peer, PeerSpec},
+};
+
+/// Registers a process as a peer of a service, under a new name or one that is free again.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JoinPeer {
+    /// The peer's name.
+    pub id: PeerId,
+    /// The service.
+    pub service: ServiceId,
+    /// The process's description of itself. An existing peer keeps its role and metadata, which only operators set.
+    pub spec: PeerSpec,
+    /// SHA-256 of the process's secret. An equal hash identifies the same process.
+    pub secret_hash: Hash,
+    /// The issue time of the caller's credential, in seconds since 1970.
+    pub credential_issued_s: Option<u64>,
+    /// The `health_since_ms` of a suspect peer with this name, if the leader found that its lease has expired.
+    pub expired_since_ms: Option<u64>,
+}
+
+impl Handler for JoinPeer {
+    fn action(&self) -> &'static str {
+        "peers.join"
+    }
+
+    fn target(&self) -> Option<(Kind, String)> {
+        Some((Kind::Peer, self.id.to_string()))
+    }
+
+    fn level(&self) -> u32 {
+        3
+    }
+
+    fn rules(&self) -> &'static [&'static Rule] {
+        &[
+            check::FORM,
+            check::SERVICE_EXISTS,
+            check::NAME_OF_SERVICE,
+            check::NAME_FREE,
+            check::JOINED_BELOW_LIMIT,
+            check::PEERS_BELOW_LIMIT,
+        ]
+    }
+
+    fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
+        view.check_form(check::FORM, self.check_fields(view))?;
+        let exists = view.mesh.has_service(&self.service);
+        view.check(check::SERVICE_EXISTS, u8::from(exists), 1, exists, || {
+            Rejection::ServiceUnknown {
+                service: self.service.clone(),
+            }
+        })?;
+        let Some(before) = view.mesh.peer(&self.id) else {
+            let evicted = self.make_room(view)?;
+            return Ok(self
+                .start(view, Peer::new(self.id.clone(), self.spec.clone()))
+                .and(evicted));
+        };
+        let holder = before.service().map_or("a registered peer", ServiceId::as_str);
+        let is_own = before.service() == Some(&self.service);
+        view.check(check::NAME_OF_SERVICE, holder, &self.service, is_own, || {
+            Rejection::AlreadyExists {
+                kind: "peer".to_owned(),
+                id: self.id.to_string(),
+                current: before.meta.etag(),
+            }
+        })?;
+        let mut after = before.clone();
+        after.spec = PeerSpec {
+            role: after.spec.role,
+            metadata: after.spec.metadata,
+            ..self.spec.clone()
+        };
+        let Some(joined) = self.same_process(before) else {
+            self.check_name_free(view, before)?;
+            return Ok(self.start(view, after));
+        };
+        after.joined = Some(Arc::new(Joined {
+            subject: view.origin.actor.clone(),
+            credential_issued_s: self.credential_issued_s,
+            ..joined.clone()
+        }));
+        Ok(match after == *before {
+            true => Effects::unchanged(),
+            false => Effects::default().put(Record::Peer(after.into())),
+        })
+    }
+}
+
+impl JoinPeer {
+    fn same_process<'a>(&self, peer: &'a Peer) -> Option<&'a Joined> {
+        peer.joined
+            .as_deref()
+            .filter(|joined| joined.secret_hash == Some(self.secret_hash))
+    }
+
+    fn check_fields(&self, view: &View<'_>) -> Result<(), Rejection> {
+        self.spec.check()?;
+        let mut addresses = self
+            .spec
+            .endpoints
+            .iter()
+            .filter_map(|endpoint| endpoint.parse::<SocketAddr>().ok());
+        if let Some(address) = addresses.find(|address| address.ip().to_canonical().is_unspecified()) {
+            let why = format!("`{address}` is a listen address; give the address that routers connect to");
+            return Err(Rejection::invalid("endpoints", why));
+        }
+        let joined = view.mesh.peer(&self.id).and_then(|peer| self.same_process(peer));
+        if joined.is_some_and(|joined| view.mesh.is_peer_revoked(&self.id, joined)) {
+            return Err(Rejection::invalid(
+                "nonce",
+                "its secret was revoked; restart the process",
+            ));
+        }
+        Ok(())
+    }
+
+    fn check_name_free(&self, view: &View<'_>, holder: &Peer) -> Result<(), Rejection> {
+        let is_free = match holder.health {
+            Health::Dead => true,
+            // A suspect peer gets no lease, so the leader's finding holds for as long as this suspicion does.
+            Health::Suspect => self.expired_since_ms == Some(holder.health_since_ms),
+            Health::Unknown | Health::Alive => false,
+        };
+        view.check(
+            check::NAME_FREE,
+            holder.health.word(),
+            "left or expired",
+            is_free,
+            || Rejection::NameInUse { peer: self.id.clone() },
+        )
+    }
+
+    /// Checks the limits for a new name. At a limit, forgets the service's longest-dead peer early.
+    fn make_room(&self, view: &View<'_>) -> Result<Effects, Rejection> {
+        let (mesh, settings) = (view.mesh, view.mesh.settings());
+        let (joined, limit) = (mesh.joined_count(self.service.as_str()), settings.join_peers_max);
+        let is_full = joined >= limit || mesh.peer_count() >= settings.peers_max;
+        if is_full && let Some(dead) = mesh.removable_peers(&self.service, u64::MAX).next() {
+            return Ok(forget(dead));
+        }
+        view.check(check::JOINED_BELOW_LIMIT, joined, limit, joined < limit, || {
+            Rejection::JoinLimit {
+                service: self.service.clone(),
+                measured: joined,
+                limit,
+            }
+        })?;
+        room(
+            view,
+            check::PEERS_BELOW_LIMIT,
+            "peers",
+            mesh.peer_count(),
+            settings.peers_max,
+        )?;
+        Ok(Effects::unchanged())
+    }
+
+    /// Gives the name to the new process. The peer's status stays, and its shards get new tokens.
+    fn start(&self, view: &View<'_>, mut peer: Peer) -> Effects {
+        (peer.health, peer.health_since_ms) = (Health::Unknown, view.stamp.mesh_time_ms);
+        let joined = Joined {
+            service: self.service.clone(),
+            secret_hash: Some(self.secret_hash),
+            subject: view.origin.actor.clone(),
+            credential_issued_s: self.credential_issued_s,
+            revision: view.position.revision,
+            at: view.stamp,
+            fenced_through: None,
+        };
+        fence_batch(view, peer, joined).event(Event::PeerJoined(self.id.clone()))
+    }
+}

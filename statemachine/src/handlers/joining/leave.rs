@@ -1,0 +1,60 @@
+//! `peers.leave`
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Effects, Event, Handler, Hash, PeerId, Record, Rejection, Rule, View, check,
+    handlers::peer,
+    record::{Health, Joined, Kind, Peer},
+};
+
+/// Records that a joined peer has stopped serving. It is dead at once, so its shards and its name are free.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeavePeer {
+    /// The peer.
+    pub id: PeerId,
+    /// SHA-256 of the caller's secret. A late request of an earlier process must not end its successor.
+    pub secret_hash: Hash,
+}
+
+impl Handler for LeavePeer {
+    fn action(&self) -> &'static str {
+        "peers.leave"
+    }
+
+    fn target(&self) -> Option<(Kind, String)> {
+        Some((Kind::Peer, self.id.to_string()))
+    }
+
+    fn level(&self) -> u32 {
+        3
+    }
+
+    fn rules(&self) -> &'static [&'static Rule] {
+        &[check::PEER_EXISTS, check::FORM, check::SECRET_IS_CURRENT]
+    }
+
+    fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
+        let before = peer(view, &self.id)?;
+        let registered = || Rejection::invalid("id", "only a joined peer can leave; drain and deregister this one");
+        let joined = before.joined.as_deref().ok_or_else(registered);
+        view.check_form(check::FORM, joined.clone().map(drop))?;
+        let is_current = view.mesh.accepts_peer_secret(&self.id, self.secret_hash);
+        let invalid = || Rejection::SecretInvalid { peer: self.id.clone() };
+        view.check(check::SECRET_IS_CURRENT, is_current, true, is_current, invalid)?;
+        let after = Peer {
+            health: Health::Dead,
+            health_since_ms: view.stamp.mesh_time_ms,
+            joined: Some(Arc::new(Joined {
+                secret_hash: None,
+                ..joined?.clone()
+            })),
+            ..before.clone()
+        };
+        Ok(Effects::default()
+            .put(Record::Peer(after.into()))
+            .event(Event::PeerLeft(self.id.clone())))
+    }
+}

@@ -1,0 +1,11 @@
+//! Commands for peers that register themselves (docs/adr/0021-joining-and-ownership.md).
+
+mod create_namespace;
+mod fence;
+mod forget;
+mod join;
+mod leave;
+
+pub use self::{
+    create_namespace::CreateServiceNamespace, fence::FenceShards, forget::ForgetPeers, join::JoinPeer, leave::LeavePeer,
+};

@@ -1,0 +1,181 @@
+//! The encoded forms of records, by feature level.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    Approval, Certificate, Checkpoint, Cluster, Config, Joined, Mesh, Namespace, Operation, Ownership, Peer, Plan,
+    PlanBodyRecord, RebalancePolicy, Rebalancer, Record, Revocation, Session, Shard, Terms, Topology,
+};
+use crate::ServiceId;
+
+/// The encoding of a record. The order is part of the encoding: add at the end, remove nothing.
+///
+/// A field that a feature level adds is left out of its struct's encoding and comes in a form of its own, which is
+/// written only where the field is set. Below that level nothing sets it, so the bytes are those that older programs
+/// read and write.
+#[derive(Serialize, Deserialize)]
+pub(super) enum Stored {
+    Mesh(Arc<Mesh>),
+    Peer(Arc<Peer>),
+    Operation(Arc<Operation>),
+    Checkpoint(Arc<Checkpoint>),
+    Cluster(Arc<Cluster>),
+    Config(Arc<Config>),
+    Certificate(Arc<Certificate>),
+    /// Level 2: a peer with [`Peer::status_reason`].
+    PeerWithReason(Arc<Peer>, String),
+    /// Level 2: an operation with [`Operation::terms`].
+    OperationWithTerms(Arc<Operation>, Terms),
+    /// Level 2.
+    Approval(Arc<Approval>),
+    /// Level 2.
+    Session(Arc<Session>),
+    /// Level 2.
+    Namespace(Arc<Namespace>),
+    /// Level 2.
+    Shard(Arc<Shard>),
+    /// Level 2: a peer with [`Peer::status_reason`], which may be empty, and [`Peer::health_since_ms`].
+    PeerObserved(Arc<Peer>, String, u64),
+    /// Level 3.
+    Plan(Arc<Plan>),
+    /// Level 3.
+    PlanBody(Arc<PlanBodyRecord>),
+    /// Level 3.
+    Rebalancer(Arc<Rebalancer>),
+    /// Level 3: a namespace with [`Namespace::rebalance`].
+    NamespaceWithRebalance(Arc<Namespace>, RebalancePolicy),
+    /// Level 3: a shard with [`Shard::balanced_ms`].
+    ShardBalanced(Arc<Shard>, u64),
+    /// Level 3.
+    Topology(Arc<Topology>),
+    /// Level 3: settings with [`Config::witness`].
+    ConfigWithWitness(Arc<Config>, String),
+    /// Level 3.
+    Revocation(Arc<Revocation>),
+    /// Level 3: the fields of `PeerObserved`, and [`Peer::joined`].
+    PeerJoined(Arc<Peer>, String, u64, Arc<Joined>),
+    /// Level 3: a namespace with [`Namespace::service`] or [`Ownership::Affinity`].
+    NamespaceOfService(Arc<Namespace>, RebalancePolicy, Option<ServiceId>, Ownership),
+}
+
+impl From<Record> for Stored {
+    fn from(record: Record) -> Self {
+        match record {
+            Record::Mesh(record) => Self::Mesh(record),
+            Record::Peer(record) => {
+                let (reason, since_ms) = (record.status_reason.clone(), record.health_since_ms);
+                match record.joined.clone() {
+                    Some(joined) => Self::PeerJoined(record, reason, since_ms, joined),
+                    None if since_ms > 0 => Self::PeerObserved(record, reason, since_ms),
+                    None if !reason.is_empty() => Self::PeerWithReason(record, reason),
+                    None => Self::Peer(record),
+                }
+            }
+            Record::Operation(record) if record.terms != Terms::default() => {
+                let terms = record.terms.clone();
+                Self::OperationWithTerms(record, terms)
+            }
+            Record::Operation(record) => Self::Operation(record),
+            Record::Checkpoint(record) => Self::Checkpoint(record),
+            Record::Cluster(record) => Self::Cluster(record),
+            Record::Config(record) => match record.witness.clone() {
+                Some(witness) => Self::ConfigWithWitness(record, witness),
+                None => Self::Config(record),
+            },
+            Record::Certificate(record) => Self::Certificate(record),
+            Record::Approval(record) => Self::Approval(record),
+            Record::Session(record) => Self::Session(record),
+            Record::Namespace(record) if record.service.is_some() || record.ownership != Ownership::Exclusive => {
+                let (policy, service, ownership) = (record.rebalance.clone(), record.service.clone(), record.ownership);
+                Self::NamespaceOfService(record, policy, service, ownership)
+            }
+            Record::Namespace(record) if record.rebalance != RebalancePolicy::default() => {
+                let policy = record.rebalance.clone();
+                Self::NamespaceWithRebalance(record, policy)
+            }
+            Record::Namespace(record) => Self::Namespace(record),
+            Record::Shard(record) => match record.balanced_ms {
+                Some(balanced_ms) => Self::ShardBalanced(record, balanced_ms),
+                None => Self::Shard(record),
+            },
+            Record::Plan(record) => Self::Plan(record),
+            Record::PlanBody(record) => Self::PlanBody(record),
+            Record::Rebalancer(record) => Self::Rebalancer(record),
+            Record::Topology(record) => Self::Topology(record),
+            Record::Revocation(record) => Self::Revocation(record),
+        }
+    }
+}
+
+impl TryFrom<Stored> for Record {
+    type Error = &'static str;
+
+    fn try_from(stored: Stored) -> Result<Self, Self::Error> {
+        Ok(match stored {
+            Stored::Mesh(record) => Self::Mesh(record),
+            Stored::Peer(record) => Self::Peer(record),
+            Stored::Operation(record) => Self::Operation(record),
+            Stored::Checkpoint(record) => Self::Checkpoint(record),
+            Stored::Cluster(record) => Self::Cluster(record),
+            Stored::Config(record) => Self::Config(record),
+            Stored::Certificate(record) => Self::Certificate(record),
+            Stored::PeerObserved(_, _, 0) => return Err("a peer that was observed was not"),
+            Stored::PeerObserved(mut record, reason, since_ms) => {
+                let peer = Arc::make_mut(&mut record);
+                (peer.status_reason, peer.health_since_ms) = (reason, since_ms);
+                Self::Peer(record)
+            }
+            Stored::PeerWithReason(_, reason) if reason.is_empty() => return Err("a peer with a reason has none"),
+            Stored::PeerWithReason(mut record, reason) => {
+                Arc::make_mut(&mut record).status_reason = reason;
+                Self::Peer(record)
+            }
+            Stored::Approval(record) => Self::Approval(record),
+            Stored::Session(record) => Self::Session(record),
+            Stored::Namespace(record) => Self::Namespace(record),
+            Stored::Shard(record) => Self::Shard(record),
+            Stored::Plan(record) => Self::Plan(record),
+            Stored::PlanBody(record) => Self::PlanBody(record),
+            Stored::Rebalancer(record) => Self::Rebalancer(record),
+            Stored::Topology(record) => Self::Topology(record),
+            Stored::Revocation(record) => Self::Revocation(record),
+            Stored::ConfigWithWitness(mut record, witness) => {
+                Arc::make_mut(&mut record).witness = Some(witness);
+                Self::Config(record)
+            }
+            Stored::NamespaceWithRebalance(_, policy) if policy == RebalancePolicy::default() => {
+                return Err("a namespace with its own rebalance policy has the default one");
+            }
+            Stored::NamespaceWithRebalance(mut record, policy) => {
+                Arc::make_mut(&mut record).rebalance = policy;
+                Self::Namespace(record)
+            }
+            Stored::PeerJoined(mut record, reason, since_ms, joined) => {
+                let peer = Arc::make_mut(&mut record);
+                (peer.status_reason, peer.health_since_ms, peer.joined) = (reason, since_ms, Some(joined));
+                Self::Peer(record)
+            }
+            Stored::NamespaceOfService(_, _, None, Ownership::Exclusive) => {
+                return Err("a namespace with a service or affinity has neither");
+            }
+            Stored::NamespaceOfService(mut record, policy, service, ownership) => {
+                let namespace = Arc::make_mut(&mut record);
+                (namespace.rebalance, namespace.service, namespace.ownership) = (policy, service, ownership);
+                Self::Namespace(record)
+            }
+            Stored::ShardBalanced(mut record, balanced_ms) => {
+                Arc::make_mut(&mut record).balanced_ms = Some(balanced_ms);
+                Self::Shard(record)
+            }
+            Stored::OperationWithTerms(_, terms) if terms == Terms::default() => {
+                return Err("an operation with terms has none");
+            }
+            Stored::OperationWithTerms(mut record, terms) => {
+                Arc::make_mut(&mut record).terms = terms;
+                Self::Operation(record)
+            }
+        })
+    }
+}

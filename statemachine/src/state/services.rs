@@ -1,0 +1,123 @@
+//! Index of joined peers by service, so that neither joining nor forgetting scans all peers.
+
+use imbl::{OrdMap, OrdSet};
+
+use super::{MeshState, Row};
+use crate::{
+    Hash, PeerId, ServiceId,
+    record::{Health, Namespace, NamespacePhase, Peer, PeerStatus},
+};
+
+#[derive(Debug, Default, Clone, PartialEq, Eq)]
+pub(super) struct Services {
+    all: OrdMap<ServiceId, Service>,
+    /// Peers with inherited shards that are not fenced yet.
+    unfenced: OrdSet<PeerId>,
+}
+
+#[derive(Debug, Default, Clone, PartialEq, Eq)]
+struct Service {
+    peers: u64,
+    /// Ordered by the mesh time of death.
+    dead: OrdSet<(u64, PeerId)>,
+}
+
+impl Services {
+    fn add(&mut self, peer: &Peer) {
+        let Some(joined) = &peer.joined else { return };
+        let service = self.all.entry(joined.service.clone()).or_default();
+        service.peers += 1;
+        if peer.health == Health::Dead {
+            service.dead.insert((peer.health_since_ms, peer.id.clone()));
+        }
+        if joined.fenced_through.is_some() {
+            self.unfenced.insert(peer.id.clone());
+        }
+    }
+
+    fn remove(&mut self, peer: &Peer) {
+        let Some(id) = peer.service() else { return };
+        let Some(service) = self.all.get_mut(id) else { return };
+        service.peers -= 1;
+        service.dead.remove(&(peer.health_since_ms, peer.id.clone()));
+        if service.peers == 0 {
+            self.all.remove(id);
+        }
+        self.unfenced.remove(&peer.id);
+    }
+}
+
+impl MeshState {
+    /// Stores a peer. Returns the hash of the row that it replaces.
+    pub(super) fn insert_peer(&mut self, row: Row<Peer>) -> Option<Hash> {
+        let peer = row.record.clone();
+        let before = self.peers.insert(peer.id.clone(), row);
+        if let Some(before) = &before {
+            self.services.remove(&before.record);
+        }
+        self.services.add(&peer);
+        before.map(|row| row.hash)
+    }
+
+    /// Removes a peer. Returns the hash of its row.
+    pub(super) fn remove_peer(&mut self, id: &str) -> Option<Hash> {
+        let row = self.peers.remove(id)?;
+        self.services.remove(&row.record);
+        Some(row.hash)
+    }
+
+    /// Returns true if the index matches the peers' records.
+    pub(super) fn services_follow(&self) -> bool {
+        let mut derived = Services::default();
+        self.peers_after(None).for_each(|peer| derived.add(peer));
+        derived == self.services
+    }
+
+    /// Returns true if a namespace belongs to the service and is not being deleted.
+    #[must_use]
+    pub fn has_service(&self, service: &ServiceId) -> bool {
+        let belongs = |namespace: &Namespace| {
+            namespace.service_name() == service.as_str() && namespace.phase != NamespacePhase::Deleting
+        };
+        let namespaces = &self.shards.namespaces;
+        // Most services are named after a namespace, which saves the scan.
+        let mut candidates = namespaces.get(service.as_str()).into_iter().chain(namespaces.values());
+        candidates.any(|row| belongs(&row.record))
+    }
+
+    /// Returns the number of peers that joined a service, dead ones included.
+    #[must_use]
+    pub fn joined_count(&self, service: &str) -> u64 {
+        self.services.all.get(service).map_or(0, |service| service.peers)
+    }
+
+    /// Returns the peers that wait for [`crate::FenceShards`].
+    pub fn peers_to_fence(&self) -> impl Iterator<Item = &PeerId> {
+        self.services.unfenced.iter()
+    }
+
+    /// Returns the peers that [`crate::ForgetPeers`] removes at this mesh time.
+    pub fn peers_to_forget(&self, now_ms: u64) -> impl Iterator<Item = &Peer> {
+        let before_ms = now_ms
+            .saturating_add(1)
+            .saturating_sub(self.settings().join_forget_after_ms);
+        self.services
+            .all
+            .keys()
+            .flat_map(move |service| self.removable_peers(service, before_ms))
+    }
+
+    /// Returns a service's peers that died before a mesh time and hold nothing, the longest dead first.
+    pub(crate) fn removable_peers(&self, service: &ServiceId, before_ms: u64) -> impl Iterator<Item = &Peer> {
+        let dead = self
+            .services
+            .all
+            .get(service)
+            .into_iter()
+            .flat_map(|service| &service.dead);
+        dead.take_while(move |(since_ms, _)| *since_ms < before_ms)
+            .filter_map(|(_, id)| self.peer(id))
+            // A running drain would lose its target.
+            .filter(|peer| peer.status != PeerStatus::Draining && self.seats(&peer.id) == 0)
+    }
+}
