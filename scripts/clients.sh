@@ -7,6 +7,7 @@
 #   api          Python's gRPC, protobuf and HTTP/3
 #   contract     schemathesis and an OpenAPI validator
 #   python       openapi-python-client
+#   sdk          the dependencies, build tools, type stubs and pytest for api/python
 #   typescript   openapi-typescript, openapi-fetch, the compiler and Biome
 #
 # ./check runs this before the tests. If a set cannot be installed, it leaves out that set's tests and lists the reason.
@@ -33,6 +34,15 @@ install_pip() {
         missing "pip could not bring what $list names"
     fi
     cp "$list" "$into/installed.txt"
+}
+
+# download_wheels SET: keeps the set's packages in its folder wheels/, so that tests can install them without a network.
+download_wheels() {
+    local list=$here/clients/$1.txt into=$cache/$1
+    [[ ! -d $into/wheels ]] || return 0
+    timeout 300 "$into/bin/pip" download -q --disable-pip-version-check --only-binary :all: -r "$list" -d "$into/wheels.new" >&2 ||
+        missing "pip could not download the packages of $list"
+    mv "$into/wheels.new" "$into/wheels"
 }
 
 # install_npm SET: installs the packages of the set's lock file, without running their scripts.
@@ -66,7 +76,7 @@ if command -v flock >/dev/null; then
     exec 9>"$cache/lock"
     flock 9
 fi
-[[ $# -gt 0 ]] || set -- api contract python typescript
+[[ $# -gt 0 ]] || set -- api contract python sdk typescript
 for name in "$@"; do
     case $name in
     api)
@@ -75,7 +85,11 @@ for name in "$@"; do
         ;;
     contract) install_pip contract 10 ;;
     python) install_pip python 11 ;;
+    sdk)
+        install_pip sdk 10
+        download_wheels sdk
+        ;;
     typescript) install_npm typescript ;;
-    *) missing "there is no set '$name'; the sets are api, contract, python and typescript" ;;
+    *) missing "there is no set '$name'; the sets are api, contract, python, sdk and typescript" ;;
     esac
 done

@@ -8,7 +8,7 @@
 # What this machine's build needs is exported (perhaps CXX, LIBCLANG_PATH, BINDGEN_EXTRA_CLANG_ARGS, ROCKSDB_LIB_DIR,
 # ROCKSDB_STATIC) and written to .cargo/local.toml, which .cargo/config.toml includes: cargo builds RocksDB again when one of
 # them comes or goes, so plain cargo must see them too.
-# For the scripts: ROOT, MESHKIT_CACHE, TARGET_DIR; build_workspace, pip_tool, say, die.
+# For the scripts: ROOT, MESHKIT_CACHE, TARGET_DIR; build_workspace, cargo_build, pip_tool, say, die.
 
 ROOT=$(cd -- "$(dirname -- "${BASH_SOURCE[0]}")/.." && pwd)
 MESHKIT_CACHE=${MESHKIT_CACHE:-$HOME/.cache/meshkit}
@@ -218,6 +218,16 @@ keep_rocksdb() {
     fi
 }
 
+# cargo_build ARGUMENT...: runs cargo build. If no RocksDB is kept, it is compiled in large units, which is faster.
+cargo_build() {
+    local cargo=(cargo)
+    if [[ -z ${ROCKSDB_LIB_DIR:-} ]]; then
+        # Only RocksDB's build reads this spelling of CXX. With plain CXX, aws-lc and its dependants would be built twice.
+        cargo=(env "MESHKIT_CXX=${CXX:-c++}" "CXX_$(cd "$ROOT" && rustc --print host-tuple)=$ROOT/scripts/unity-cxx.sh" cargo)
+    fi
+    (cd "$ROOT" && "${cargo[@]}" build --locked "$@")
+}
+
 # The build that everything shares: one profile, so RocksDB is compiled once.
 build_workspace() {
     if [[ ! -x $TARGET_DIR/release/meshkit-node ]]; then
@@ -227,12 +237,7 @@ build_workspace() {
             say "the first build takes 15-30 minutes on two cores, a third of it RocksDB (C++); later builds take seconds to minutes"
         fi
     fi
-    local cargo=(cargo)
-    if [[ -z ${ROCKSDB_LIB_DIR:-} ]]; then
-        # Only RocksDB's build reads this spelling of CXX. With plain CXX, aws-lc and its dependants would be built twice.
-        cargo=(env "MESHKIT_CXX=${CXX:-c++}" "CXX_$(cd "$ROOT" && rustc --print host-tuple)=$ROOT/scripts/unity-cxx.sh" cargo)
-    fi
-    (cd "$ROOT" && "${cargo[@]}" build --locked --release --workspace) || return 1
+    cargo_build --release --workspace || return 1
     keep_rocksdb
     if [[ -z ${ROCKSDB_LIB_DIR:-} ]]; then
         # Now rather than in the middle of the next command: links against the kept library, about a minute.

@@ -1,0 +1,116 @@
+"""Runs each shard's callbacks in order, and publishes its claim between `start` and `stop`."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+
+from meshkit._member.actions import Prepare, Start
+from meshkit._member.claims import ClaimTable
+from meshkit._member.invoker import Invoker
+from meshkit._member.model import ShardKey, StopReason
+from meshkit._member.tasks import Tasks
+
+
+class Callbacks:
+    """Outlives a rejoin. The core awaits the result of `prepare` and `stop`, which bounds each shard's queue."""
+
+    def __init__(self, invoker: Invoker, claims: ClaimTable, fail: Callable[[BaseException], None]) -> None:
+        self.tasks = Tasks(fail)
+        # The listener's state: started without a completed stop, and prepared without a start or abandon.
+        self.unstopped: set[ShardKey] = set()
+        self._prepared: set[ShardKey] = set()
+        # The core's latest order. A queued call is skipped if its order was withdrawn.
+        self._orders: dict[ShardKey, Prepare | Start] = {}
+        self._queue_tails: dict[ShardKey, asyncio.Task[None]] = {}
+        self._invoker = invoker
+        self._claims = claims
+        self._fail = fail
+        self._closed = False
+
+    def prepare(self, order: Prepare, done: Callable[[bool], None]) -> None:
+        shard = order.shard
+
+        def begin() -> bool:
+            if wanted := self._orders.get(shard) is order:
+                self._prepared.add(shard)
+            return wanted
+
+        async def job() -> None:
+            error = await self._invoker.call("prepare", shard, order.source, begin=begin)
+            done(error is None and self._orders.get(shard) is order)
+
+        self._orders[shard] = order
+        self._enqueue(shard, job)
+
+    def abandon(self, shard: ShardKey) -> None:
+        self._orders.pop(shard, None)
+        self._enqueue(shard, lambda: self._abandon(shard))
+
+    def start(self, order: Start) -> None:
+        shard = order.shard
+
+        def begin() -> bool:
+            if wanted := self._orders.get(shard) is order:
+                self._prepared.discard(shard)
+                self.unstopped.add(shard)
+            return wanted
+
+        async def job() -> None:
+            if error := await self._invoker.call("start", shard, order.token, begin=begin):
+                self._fail(error)
+            elif self._orders.get(shard) is order:
+                self._claims.add(shard, order.token, order.affinity, order.shard_count)
+
+        self._orders[shard] = order
+        self._enqueue(shard, job)
+
+    def stop(self, shard: ShardKey, reason: StopReason, done: Callable[[bool], None]) -> None:
+        order = self._orders.pop(shard)
+
+        async def job() -> None:
+            if isinstance(order, Prepare) or shard not in self.unstopped:
+                await self._abandon(shard)
+            elif (error := await self._invoker.call("stop", shard, order.token, reason)) is None:
+                self.unstopped.discard(shard)
+            elif error.__cause__ is None:
+                # The callback hangs, so the shard could neither move nor restart.
+                self._fail(error)
+            done(shard not in self.unstopped)
+
+        self._claims.remove(shard)
+        self._enqueue(shard, job)
+
+    def release_all(self, reason: StopReason) -> None:
+        """Stops every started shard, and abandons every prepared one."""
+        for shard in list(self._orders):
+            self.stop(shard, reason, lambda _: None)
+
+    async def close(self) -> None:
+        self._closed = True
+        await self.tasks.cancel()
+
+    async def _abandon(self, shard: ShardKey) -> None:
+        def retry(_: object) -> None:
+            if shard not in self._orders and not self._closed:
+                self.abandon(shard)
+
+        if shard not in self._prepared:
+            return
+        if overdue := self._invoker.overdue_call(shard):
+            overdue.add_done_callback(retry)
+        else:
+            self._prepared.discard(shard)
+            await self._invoker.call("abandon", shard)
+
+    def _enqueue(self, shard: ShardKey, job: Callable[[], Awaitable[None]]) -> None:
+        previous = self._queue_tails.get(shard)
+
+        async def run() -> None:
+            if previous:
+                await asyncio.wait([previous])
+            await job()
+            if self._queue_tails[shard] is asyncio.current_task():
+                del self._queue_tails[shard]
+
+        self._queue_tails[shard] = self.tasks.spawn(run())

@@ -1,0 +1,197 @@
+"""A peer's lease, epoch and hand-over, without IO or a clock. `api/vectors/lease.json` specifies the behaviour.
+
+Report an event, then call `settle` for the actions that follow. Times are milliseconds since the peer began.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from meshkit import v1
+from meshkit._member.actions import Action, Heartbeat, RestartWatch
+from meshkit._member.model import ShardKey
+from meshkit._member.reconciler import RETRY_MS, Gate, Reconciler
+from meshkit._member.view import Position, ShardView
+
+_INTERVAL_MIN_MS = 50
+_INTERVAL_REFUSED_MS = 1_000
+# A new leader must learn of a hand-over quickly.
+_INTERVAL_HAND_OVER_MS = 250
+
+
+class Phase(enum.Enum):
+    RUNNING = enum.auto()
+    HAND_OVER_REQUESTED = enum.auto()
+    HAND_OVER_ACCEPTED = enum.auto()
+    HAND_OVER_UNSUPPORTED = enum.auto()
+    LEAVING = enum.auto()
+
+
+_HANDING_OVER = (Phase.HAND_OVER_REQUESTED, Phase.HAND_OVER_ACCEPTED)
+_CONDITIONS = {
+    Phase.HAND_OVER_REQUESTED: v1.Presence.HANDING_OVER,
+    Phase.HAND_OVER_ACCEPTED: v1.Presence.HANDING_OVER,
+    Phase.HAND_OVER_UNSUPPORTED: v1.Presence.BUSY,
+    Phase.LEAVING: v1.Presence.LEAVING,
+}
+
+
+class _Lease(NamedTuple):
+    until: float
+    epoch: int
+
+
+class Core:
+    def __init__(self, peer: str) -> None:
+        self.shards = Reconciler()
+        self.phase = Phase.RUNNING
+        self.view_position: Position | None = None
+        self._peer = peer
+        self._mesh = ""
+        self._mesh_since = 0.0
+        self._epoch = 0
+        self._watch_epoch: int | None = None
+        self._required_position = Position()
+        self._lease: _Lease | None = None
+        self._refused = False
+        self._heartbeat_at: float | None = 0
+        self._phase_since = 0.0
+        self._hand_over_position = Position()
+        self._leave_announced = False
+
+    def lease_until(self) -> float | None:
+        return self._lease.until if self._lease and self._lease.epoch == self._epoch else None
+
+    def condition(self) -> v1.Presence.Condition | None:
+        """Returns the condition that heartbeats must carry while the peer stops."""
+        return _CONDITIONS.get(self.phase)
+
+    def has_pending_messages(self) -> bool:
+        return (self.phase is Phase.LEAVING and not self._leave_announced) or self.shards.has_pending_acks()
+
+    def wake_at(self) -> float | None:
+        """Returns the time at which `settle` must be called if no event arrives."""
+        expiry = self.lease_until() if self.shards.gate.lease_valid and self.shards.serving else None
+        times = (self._heartbeat_at, expiry, *self.shards.retry_times())
+        return min((time for time in times if time is not None), default=None)
+
+    def on_heartbeat_response(self, now: float, sent: float, lease: float, interval: float, position: Position) -> None:
+        if sent >= self._mesh_since:
+            self._heartbeat_at = max(sent + max(interval, _INTERVAL_MIN_MS), now)
+            if position.epoch >= self._epoch:
+                self._renew(now, sent, lease, position)
+        if sent >= self._phase_since:
+            if self.phase is Phase.LEAVING:
+                self._leave_announced = True
+            elif self.phase is Phase.HAND_OVER_REQUESTED:
+                self.phase, self._hand_over_position = Phase.HAND_OVER_ACCEPTED, position
+            elif self.phase is Phase.HAND_OVER_UNSUPPORTED:
+                self.leave(now)
+        if self.phase not in (Phase.RUNNING, Phase.LEAVING) and self._heartbeat_at is not None:
+            self._heartbeat_at = min(self._heartbeat_at, now + _INTERVAL_HAND_OVER_MS)
+
+    def on_heartbeat_failed(self, now: float) -> None:
+        self._heartbeat_at = now + RETRY_MS
+        # A stopping peer waits for a leader only while it can still serve a shard.
+        stranded = self.phase in _HANDING_OVER and not (self._has_lease(now) and self.shards.has_shards())
+        if stranded or self.phase is Phase.HAND_OVER_UNSUPPORTED:
+            self.leave(now)
+
+    def on_heartbeat_refused(self, now: float) -> None:
+        self._lease, self._refused = None, True
+        self.on_heartbeat_failed(now)
+        self._heartbeat_at = now + _INTERVAL_REFUSED_MS
+        self._leave_announced = self.phase is Phase.LEAVING
+
+    def on_hand_over_unsupported(self, now: float) -> None:
+        if self.phase in _HANDING_OVER:
+            self._enter(now, Phase.HAND_OVER_UNSUPPORTED)
+
+    def on_watch_opened(self, now: float, mesh: str, epoch: int) -> None:
+        if self._mesh and self._mesh != mesh:
+            # Epochs, revisions and leases of one mesh mean nothing in another.
+            self._epoch, self._lease = 0, None
+            self.view_position, self._required_position = None, Position()
+            self._mesh_since = self._heartbeat_at = now
+            self.shards.clear()
+        self._mesh, self._watch_epoch = mesh, epoch
+        self._observe_epoch(now, epoch)
+
+    def on_snapshot(self, now: float, revision: int, shards: Iterable[v1.Shard]) -> None:
+        self.shards.clear()
+        self.view_position = Position()
+        self.on_changes(now, revision, shards, ())
+
+    def on_changes(self, now: float, revision: int, shards: Iterable[v1.Shard], removed: Iterable[ShardKey]) -> None:
+        for key in removed:
+            self.shards.remove(key)
+        for shard in shards:
+            self._watch_epoch = max(self._watch_epoch or 0, shard.token.mesh_epoch)
+            self.shards.put((shard.namespace, shard.shard), ShardView.of(shard, self._peer))
+        epoch = self._watch_epoch or 0
+        if self.view_position is not None:
+            self.view_position = max(self.view_position, Position(epoch, revision))
+        self._observe_epoch(now, epoch)
+
+    def hand_over(self, now: float) -> None:
+        """Asks the leader to move the shards away. The peer leaves once it has none."""
+        if self.phase is Phase.RUNNING:
+            self._enter(now, Phase.HAND_OVER_REQUESTED)
+
+    def leave(self, now: float) -> None:
+        """Stops all shards at once."""
+        if self.phase is not Phase.LEAVING:
+            self._enter(now, Phase.LEAVING)
+        self._heartbeat_at = now
+
+    def settle(self, now: float) -> list[Action]:
+        accepted = self.phase is Phase.HAND_OVER_ACCEPTED and self._view_reached(self._hand_over_position)
+        if accepted and not self.shards.has_shards():
+            self.leave(now)
+        actions: list[Action] = []
+        if self._heartbeat_at is not None and self._heartbeat_at <= now:
+            self._heartbeat_at = None
+            actions.append(Heartbeat((self.view_position or Position()).revision))
+        if self._watch_epoch is not None and self._watch_epoch < self._epoch:
+            # A node that missed the failover never ends its watches.
+            self._watch_epoch = None
+            actions.append(RestartWatch(self._mesh, self._epoch))
+        gate = Gate(
+            epoch=self._epoch,
+            leaving=self.phase is Phase.LEAVING,
+            refused=self._refused,
+            lease_epoch=self._lease.epoch if self._lease else None,
+            lease_valid=self._has_lease(now),
+            view_in_epoch=self._view_reached(Position(self._epoch, 0)),
+            view_caught_up=self._view_reached(self._required_position),
+        )
+        return actions + self.shards.reconcile(now, gate)
+
+    def _enter(self, now: float, phase: Phase) -> None:
+        self.phase = phase
+        self._phase_since = self._heartbeat_at = now
+
+    def _renew(self, now: float, sent: float, lease: float, position: Position) -> None:
+        self._epoch = position.epoch
+        if lease <= 0:
+            self._lease = None
+            return
+        if not self._has_lease(now):
+            # During the gap, the mesh may have reassigned shards that the view still shows as owned.
+            self._required_position = max(self._required_position, position)
+        self._refused = False
+        self._lease = _Lease(max(sent + lease, self.lease_until() or 0), position.epoch)
+
+    def _has_lease(self, now: float) -> bool:
+        return now < (self.lease_until() or 0)
+
+    def _view_reached(self, position: Position) -> bool:
+        return self.view_position is not None and self.view_position >= position
+
+    def _observe_epoch(self, now: float, epoch: int) -> None:
+        if epoch > self._epoch:
+            self._epoch = epoch
+            if self._lease:
+                self._heartbeat_at = now

@@ -1,0 +1,241 @@
+"""The blocking and the asyncio member."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import threading
+import time
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, ClassVar, TypedDict
+
+from meshkit import _loop
+from meshkit._context import ContextLike
+from meshkit._errors import MeshError
+from meshkit._member.claims import LEASE_CLOCK, ClaimTable
+from meshkit._member.invoker import Invoker
+from meshkit._member.listener import find_methods
+from meshkit._member.model import Claim, Report, Shard
+from meshkit._member.options import Options
+from meshkit._member.runner import STOP_OVERRUN_MAX_S, Runner
+from meshkit._member.wire import ClientWire
+from meshkit._token import Token
+
+if TYPE_CHECKING:
+    from typing_extensions import Self, Unpack
+
+
+class JoinOptions(TypedDict, total=False):
+    name: str | None
+    """The peer's name. The default is $MESH_PEER_NAME, or else is derived from the service and the endpoint."""
+    region: str
+    zone: str
+    labels: Mapping[str, str] | None
+    weight: int
+    timeout: float
+    """Seconds to wait for the control plane, or for the name to become free; 30 by default."""
+    listener_timeout: float
+    """Seconds after which a callback counts as failed; 30 by default."""
+    stop_within: float
+    """Seconds that `stop` may spend on the hand-over; 25 by default."""
+
+
+class _BaseMember:
+    """The methods that never wait. They are safe in any thread, callback or signal handler."""
+
+    _ALLOWS_ASYNC: ClassVar[bool]
+
+    def __init__(
+        self,
+        service: str,
+        listener: object = None,
+        *,
+        endpoint: str | Sequence[str],
+        context: ContextLike = None,
+        **options: Unpack[JoinOptions],
+    ) -> None:
+        if unknown := options.keys() - JoinOptions.__annotations__.keys():
+            raise TypeError(
+                f"unknown option {min(unknown)!r}: expected one of {', '.join(JoinOptions.__annotations__)}"
+            )
+        self._options = Options(service, endpoint, **options)
+        methods = find_methods(listener, allow_async=self._ALLOWS_ASYNC)
+        attach = methods.pop("attach", None)
+        self._invoker = Invoker(methods, self._options.listener_timeout, allow_async=self._ALLOWS_ASYNC)
+        self._runner = Runner(self._options, self._invoker, ClientWire(context), LEASE_CLOCK)
+        if attach:
+            attach(self)
+        self._created()
+
+    def _created(self) -> None:
+        """Runs at the end of the constructor."""
+
+    @property
+    def id(self) -> str:
+        """The peer's name in the mesh."""
+        return self._runner.peer
+
+    @property
+    def shards(self) -> dict[Shard, Token]:
+        """A copy of the shards that may be served at this moment, with their fencing tokens."""
+        return self._claims().tokens()
+
+    def claim(self, key: bytes | str, *, namespace: str | None = None) -> Claim | None:
+        """Returns the right to serve `key` now, or None. `namespace` defaults to the service's name."""
+        return self._claims().claim(namespace or self._options.service, key)
+
+    def record(self, shard: int, cost: float = 1) -> None:
+        """Adds a request's cost to a shard's load, for the rebalancer. All peers must use the same unit."""
+        namespace = shard.namespace if isinstance(shard, Shard) else self._options.service
+        self._claims().record((namespace, int(shard)), cost)
+
+    def report(
+        self, *, busy: bool = False, capacity: int = 0, load: int = 0, telemetry: Mapping[str, int] | None = None
+    ) -> None:
+        """Replaces the figures that heartbeats carry. A busy member asks for no further shards.
+
+        If `load` is 0, it is the recorded cost per second. If `capacity` is 0, peers count as equally strong.
+        """
+        self._runner.shared.report = Report(busy, capacity, load, dict(telemetry or {}))
+
+    def __repr__(self) -> str:
+        return f"<Member {self.id!r} of service {self._options.service!r}>"
+
+    def _claims(self) -> ClaimTable:
+        self._check_usable()
+        return self._runner.shared.claims
+
+    def _check_usable(self) -> None:
+        _loop.check_fork()
+        if self._runner.task is None:
+            raise RuntimeError("cannot use a member before it joins: use `async with` or `await Member.join(...)`")
+
+    def _check_may_wait(self) -> None:
+        self._check_usable()
+        if self._invoker.in_callback():
+            raise RuntimeError("cannot wait for a member in its own listener: the member waits for the callback")
+
+    def _request_stop(self) -> bool:
+        """Returns true if the caller can wait for the end. A forked child must not stop its parent's member."""
+        task = self._runner.task
+        if task is None or task.done() or _loop.forked:
+            return False
+        with contextlib.suppress(RuntimeError):  # The loop has been closed.
+            task.get_loop().call_soon_threadsafe(self._runner.stop)
+        return not self._invoker.in_callback()
+
+    def _outcome(self, ended: bool) -> bool:
+        if ended and self._runner.error:
+            raise self._runner.error
+        return ended
+
+
+class Member(_BaseMember):
+    """A peer of a service. The constructor joins as `join` does, and the end of a `with` block calls `stop`."""
+
+    _ALLOWS_ASYNC = False
+
+    @classmethod
+    def join(
+        cls,
+        service: str,
+        endpoint: str | Sequence[str],
+        listener: object = None,
+        *,
+        context: ContextLike = None,
+        **options: Unpack[JoinOptions],
+    ) -> Self:
+        """Joins `service`, and returns once heartbeats and the shard watch work. Shards arrive afterwards.
+
+        `endpoint` is the "host:port" at which routers reach this process. `listener` has any methods of `Listener`.
+        Raises MeshError, after which nothing keeps running.
+        """
+        return cls(service, listener, endpoint=endpoint, context=context, **options)
+
+    def wait(self, timeout: float | None = None) -> bool:
+        """Returns true once the member has stopped, or false after `timeout`. Raises the MeshError that ended it."""
+        self._check_may_wait()
+        return self._outcome(self._wait_for_end(math.inf if timeout is None else timeout))
+
+    def stop(self, *, wait: bool = True) -> None:
+        """Hands the shards over and leaves. Keep serving requests until the member has stopped.
+
+        Safe to repeat, and safe in a signal handler. In a callback it never waits.
+        """
+        limit = self._options.stop_within + STOP_OVERRUN_MAX_S
+        if self._request_stop() and wait and not self._wait_for_end(limit):
+            raise MeshError("deadline_exceeded", f"peer {self.id} did not stop within {limit:g} s")
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self.stop()
+
+    def _created(self) -> None:
+        # threading.Event would deadlock if a signal handler interrupted its `wait` and waited too.
+        self._running = threading.Lock()
+        self._running.acquire()
+        _loop.run(self._join())
+
+    async def _join(self) -> None:
+        unregister = _loop.at_exit(self._runner.exit)
+
+        def ended(_: object) -> None:
+            self._running.release()
+            unregister()
+
+        self._runner.start().add_done_callback(ended)
+        await self._runner.wait_joined()
+
+    def _wait_for_end(self, timeout: float) -> bool:
+        task, deadline = self._runner.task, time.monotonic() + timeout
+        while task and not task.done():
+            if not (left := deadline - time.monotonic()) > 0:
+                return False
+            # The slices let Python run the handler of a signal that another thread received.
+            if self._running.acquire(timeout=min(left, 0.2)):
+                self._running.release()
+        return True
+
+
+class AsyncMember(_BaseMember):
+    """A peer of a service, on the caller's event loop. Use `await Member.join(...)` or `async with Member(...)`."""
+
+    _ALLOWS_ASYNC = True
+
+    @classmethod
+    async def join(
+        cls,
+        service: str,
+        endpoint: str | Sequence[str],
+        listener: object = None,
+        *,
+        context: ContextLike = None,
+        **options: Unpack[JoinOptions],
+    ) -> Self:
+        """Joins `service`; see `meshkit.Member.join`. Nothing keeps running after an error or a cancellation."""
+        return await cls(service, listener, endpoint=endpoint, context=context, **options).__aenter__()
+
+    async def wait(self, timeout: float | None = None) -> bool:
+        """Returns true once the member has stopped, or false after `timeout`. Raises the MeshError that ended it."""
+        self._check_may_wait()
+        return self._outcome(await self._runner.wait(timeout))
+
+    async def stop(self) -> None:
+        """Hands the shards over and leaves, even if the caller is cancelled. In a callback it never waits."""
+        if self._request_stop():
+            await self._runner.wait()
+
+    def stop_nowait(self) -> None:
+        """Begins to stop. Use it in `loop.add_signal_handler` or in another thread."""
+        self._request_stop()
+
+    async def __aenter__(self) -> Self:
+        if self._runner.task is None:
+            self._runner.start()
+        await self._runner.wait_joined()
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        await self.stop()

@@ -1,0 +1,142 @@
+"""The types that a program exchanges with its member."""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Awaitable, Mapping
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from meshkit._errors import MeshError
+from meshkit._token import Token
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
+
+ShardKey = tuple[str, int]
+"""A namespace and a shard number."""
+
+FIGURE_MAX = 2**53 - 1
+"""The leader refuses a heartbeat with a larger figure."""
+
+_TELEMETRY_MAX = 32
+_TELEMETRY_NAME_BYTES_MAX = 64
+
+
+class Shard(int):
+    """A shard number that knows its namespace.
+
+    It equals the plain number, such as `Owner.shard`. Two shards of different namespaces are never equal.
+    """
+
+    namespace: str
+
+    def __new__(cls, namespace: str, number: int) -> Self:
+        shard = super().__new__(cls, number)
+        shard.namespace = namespace
+        return shard
+
+    def __eq__(self, other: object) -> bool:
+        if isinstance(other, Shard) and other.namespace != self.namespace:
+            return False
+        return int(self) == other
+
+    def __ne__(self, other: object) -> bool:
+        return not self == other
+
+    __hash__ = int.__hash__
+
+    def __reduce__(self) -> tuple[type[Shard], ShardKey]:
+        return Shard, (self.namespace, int(self))
+
+
+class Claim(NamedTuple):
+    """The right to serve one request."""
+
+    shard: Shard
+    token: Token
+    """Send this with every write, so that the store can refuse an outdated owner."""
+    believed: bool
+    """True if an affinity shard is served without confirmation. Another process may own it too."""
+
+
+class Source(NamedTuple):
+    """The peer that still serves a shard while this member prepares it."""
+
+    peer: str
+    endpoints: tuple[str, ...]
+
+
+class StopReason(str, enum.Enum):
+    """The reason for `Listener.stop`."""
+
+    MOVING = "moving"
+    """The next owner waits for this member to stop."""
+    LOST = "lost"
+    """The shard was reassigned, disabled or deleted."""
+    LEASE = "lease"
+    """The lease expired or was withdrawn."""
+    TOKEN = "token"
+    """The shard restarts under a new token."""
+    EPOCH = "epoch"
+    """The mesh began a new epoch, after an emergency failover or a restore."""
+    LEAVING = "leaving"
+    """The member is stopping."""
+
+    def __str__(self) -> str:
+        return str(self.value)
+
+
+@dataclass(frozen=True)
+class Report:
+    """The figures that heartbeats carry, validated so that they cannot cost the lease."""
+
+    busy: bool = False
+    capacity: int = 0
+    load: int = 0
+    telemetry: Mapping[str, int] = field(default_factory=dict)
+
+    def __post_init__(self) -> None:
+        if len(self.telemetry) > _TELEMETRY_MAX:
+            raise ValueError(f"cannot report {len(self.telemetry)} telemetry figures: the limit is {_TELEMETRY_MAX}")
+        for name, value in [("capacity", self.capacity), ("load", self.load), *self.telemetry.items()]:
+            if not (
+                isinstance(name, str) and name.isprintable() and 0 < len(name.encode()) <= _TELEMETRY_NAME_BYTES_MAX
+            ):
+                raise ValueError(f"cannot report {name!r}: a name is 1 to {_TELEMETRY_NAME_BYTES_MAX} bytes of text")
+            if type(value) is not int or not 0 <= value <= FIGURE_MAX:
+                raise ValueError(f"cannot report {name} = {value!r}: expected an integer from 0 to 2**53 - 1")
+
+
+class Listener:
+    """Callbacks for changes of ownership. Every method is optional, and so is this base class.
+
+    Calls for one shard run in order and never overlap. Calls for different shards run concurrently, in worker threads.
+    `meshkit.aio.Member` also accepts `async def` methods, and runs them on its event loop.
+    """
+
+    def attach(self, member: Any, /) -> None:
+        """Receives the member before it joins. The other callbacks may begin before `join` returns."""
+
+    def prepare(self, shard: Shard, owner: Source | None, /) -> Awaitable[None] | None:
+        """Loads a shard that is moving here. An exception refuses the move.
+
+        `owner` keeps serving meanwhile. It is None if the shard has no living owner.
+        """
+        return None
+
+    def abandon(self, shard: Shard, /) -> Awaitable[None] | None:
+        """Releases a prepared shard that will not start."""
+        return None
+
+    def start(self, shard: Shard, token: Token, /) -> Awaitable[None] | None:
+        """Opens a shard, which may not have been prepared. Claims succeed afterwards. An exception ends the member."""
+        return None
+
+    def stop(self, shard: Shard, token: Token, why: StopReason, /) -> Awaitable[None] | None:
+        """Finishes the work on a shard. Claims already fail. In a planned move, the next owner waits for the return."""
+        return None
+
+    def failed(self, error: MeshError, /) -> Awaitable[None] | None:
+        """Receives the error that ended the member."""
+        return None

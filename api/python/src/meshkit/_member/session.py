@@ -1,0 +1,229 @@
+"""Executes the core's actions, from one successful join until the mesh refuses the peer or the member stops."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import math
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+from google.protobuf.duration_pb2 import Duration
+
+from meshkit import v1
+from meshkit._errors import MeshError
+from meshkit._feed import Begun, Broken, Update
+from meshkit._member.actions import Abandon, Acknowledge, Action, Heartbeat, Prepare, RestartWatch, Start, Stop
+from meshkit._member.callbacks import Callbacks
+from meshkit._member.claims import ClaimTable
+from meshkit._member.core import Core, Phase
+from meshkit._member.model import Report, StopReason
+from meshkit._member.tasks import Tasks
+from meshkit._member.view import STOPPING, Position
+from meshkit._member.wire import Wire, is_transient
+
+_log = logging.getLogger("meshkit")
+
+_ACKS_MAX = 16
+_PERIOD_MAX_MS = 86_400_000
+_REFUSALS = frozenset({"not_found", "unauthenticated", "credential_expired", "scope_missing"})
+
+
+@dataclass
+class SharedState:
+    """The parts of a member that outlive a session."""
+
+    wire: Wire
+    claims: ClaimTable
+    callbacks: Callbacks
+    fail: Callable[[BaseException], None]
+    changed: asyncio.Event = field(default_factory=asyncio.Event)
+    report: Report = field(default_factory=Report)
+    last_error: MeshError | None = None
+
+
+class Session:
+    def __init__(self, peer: str, shared: SharedState) -> None:
+        self.core = Core(peer)
+        self._peer = peer
+        self._shared = shared
+        self._began = shared.claims.clock()
+        self._tasks = Tasks(shared.fail)
+        self._ack_permits = asyncio.Semaphore(_ACKS_MAX)
+        self._refusal: asyncio.Future[MeshError] = asyncio.Future()
+        self._timer: asyncio.TimerHandle | None = None
+        self._watch_task: asyncio.Task[None] | None = None
+        self._has_response = False
+        self._failing: set[str] = set()
+
+    def is_ready(self) -> bool:
+        return self._has_response and self.core.view_position is not None and not self._refusal.done()
+
+    async def run(self) -> MeshError:
+        """Returns the mesh's refusal. No shard is claimed after the return, or after cancellation."""
+        try:
+            self._execute(RestartWatch("", 0))
+            self._settle()
+            return await self._refusal
+        finally:
+            self._shared.callbacks.release_all(StopReason.LEAVING)
+            if self._timer:
+                self._timer.cancel()
+            await self._tasks.cancel()
+
+    def hand_over(self) -> None:
+        self.core.hand_over(self._now())
+        self._settle()
+
+    def leave(self) -> None:
+        if self.core.phase is not Phase.LEAVING:
+            self.core.leave(self._now())
+            self._settle()
+
+    def _now(self) -> float:
+        return (self._shared.claims.clock() - self._began) * 1000
+
+    def _settle(self) -> None:
+        if self._refusal.done():
+            return
+        core, before = self.core, self.core.shards.gate
+        for action in core.settle(self._now()):
+            self._execute(action)
+        gate = core.shards.gate
+        until = core.lease_until() if gate.is_open else None
+        self._shared.claims.confirmed_until = -math.inf if until is None else self._began + until / 1000
+        if before.lease_valid and not gate.lease_valid and not gate.leaving:
+            _log.warning("peer %s lost its lease: exclusive shards stop until it is renewed", self._peer)
+        if self._timer:
+            self._timer.cancel()
+        if (wake_at := core.wake_at()) is not None:
+            self._timer = asyncio.get_running_loop().call_later(max(wake_at - self._now(), 1) / 1000, self._settle)
+        self._shared.changed.set()
+
+    def _execute(self, action: Action) -> None:
+        callbacks = self._shared.callbacks
+        match action:
+            case Heartbeat():
+                self._tasks.spawn(self._heartbeat(action))
+            case RestartWatch():
+                if self._watch_task:
+                    self._watch_task.cancel()
+                self._watch_task = self._tasks.spawn(self._watch(action))
+            case Prepare():
+                callbacks.prepare(action, lambda ready: self._prepared(action, ready))
+            case Abandon():
+                callbacks.abandon(action.shard)
+            case Start():
+                callbacks.start(action)
+            case Stop():
+                callbacks.stop(action.shard, action.reason, lambda completed: self._stopped(action, completed))
+            case Acknowledge():
+                self._tasks.spawn(self._acknowledge(action))
+
+    def _prepared(self, action: Prepare, ready: bool) -> None:
+        self.core.shards.on_prepared(action.shard, action.move, ready)
+        self._settle()
+
+    def _stopped(self, action: Stop, completed: bool) -> None:
+        self.core.shards.on_stopped(action.shard, completed)
+        self._settle()
+
+    async def _watch(self, action: RestartWatch) -> None:
+        async with contextlib.aclosing(self._shared.wire.watch(self._peer, action.mesh, action.epoch)) as feed:
+            async for item in feed:
+                self._apply(item)
+                self._settle()
+                if self._watch_task is not asyncio.current_task():
+                    return
+
+    def _apply(self, item: Begun | Update | Broken) -> None:
+        if isinstance(item, Broken):
+            self._log_failure("shard watch", item.error)
+        elif isinstance(item, Begun):
+            self.core.on_watch_opened(self._now(), item.mesh, item.epoch)
+        else:
+            self._log_success("shard watch")
+            if item.is_snapshot:
+                self.core.on_snapshot(self._now(), item.revision, item.shards)
+            else:
+                removed = [(shard.namespace, shard.shard) for shard in item.removed]
+                self.core.on_changes(self._now(), item.revision, item.shards, removed)
+
+    async def _heartbeat(self, action: Heartbeat) -> None:
+        core, report = self.core, self._shared.report
+        request = v1.HeartbeatRequest(
+            id=self._peer,
+            condition=core.condition() or (v1.Presence.BUSY if report.busy else v1.Presence.READY),
+            capacity=report.capacity,
+            load=report.load,
+            telemetry=report.telemetry,
+            seen_revision=action.seen_revision,
+        )
+        self._shared.claims.fill_load(request)
+        handing_over = request.condition == v1.Presence.HANDING_OVER
+        sent = self._now()
+        try:
+            response = await self._shared.wire.heartbeat(request)
+        except MeshError as error:
+            self._heartbeat_failed(error, handing_over)
+            return
+        self._has_response = True
+        self._log_success("heartbeat")
+        now = self._now()
+        if handing_over and response.hand_over_ended:
+            core.leave(now)
+        else:
+            position = Position(response.epoch, response.view_revision)
+            core.on_heartbeat_response(now, sent, _milliseconds(response.lease), _milliseconds(response.next), position)
+        self._settle()
+
+    def _heartbeat_failed(self, error: MeshError, handing_over: bool) -> None:
+        if error.code in _REFUSALS:
+            self.core.on_heartbeat_refused(self._now())
+        elif handing_over and error.code == "invalid_argument":
+            _log.warning("peer %s stops without a hand-over: %s", self._peer, error)
+            self.core.on_hand_over_unsupported(self._now())
+        else:
+            self._log_failure("heartbeat", error)
+            self.core.on_heartbeat_failed(self._now())
+        self._settle()
+        if error.code in _REFUSALS and not self._refusal.done():
+            self._refusal.set_result(error)
+
+    async def _acknowledge(self, ack: Acknowledge) -> None:
+        request = v1.AcknowledgeMoveRequest(
+            namespace=ack.shard[0],
+            shard=ack.shard[1],
+            begun=ack.move,
+            step=ack.step,
+            token=v1.FencingToken(mesh_epoch=ack.token.mesh_epoch, shard_epoch=ack.token.shard_epoch),
+            failed=ack.failed,
+        )
+        # After a rejoin, the new core does not know of a stop callback that still runs or has failed.
+        done = not (ack.step == STOPPING and ack.shard in self._shared.callbacks.unstopped)
+        if done:
+            try:
+                async with self._ack_permits:
+                    await self._shared.wire.acknowledge(request)
+            except MeshError as error:
+                _log.info("cannot acknowledge the move of shard %s/%d: %s", *ack.shard, error)
+                done = not is_transient(error)
+        self.core.shards.on_ack_result(self._now(), ack.shard, ack.move, ack.step, done)
+        self._settle()
+
+    def _log_failure(self, call: str, error: MeshError) -> None:
+        """Warns once per outage."""
+        level = logging.DEBUG if self._failing else logging.WARNING
+        _log.log(level, "%s of peer %s failed, retrying: %s", call, self._peer, error)
+        self._failing.add(call)
+        self._shared.last_error = error
+
+    def _log_success(self, call: str) -> None:
+        if call in self._failing:
+            self._failing.remove(call)
+            _log.info("%s of peer %s recovered", call, self._peer)
+
+
+def _milliseconds(duration: Duration) -> int:
+    return min(duration.ToMilliseconds(), _PERIOD_MAX_MS)

@@ -1,0 +1,54 @@
+"""A peer's view of the shards that concern it."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from meshkit import v1
+from meshkit._member.model import Source
+from meshkit._token import Token
+
+PREPARING = v1.Shard.Move.PREPARING
+STOPPING = v1.Shard.Move.STOPPING
+
+
+class Position(NamedTuple):
+    """A place in the mesh's history. The epoch compares first, because revisions repeat after a restore."""
+
+    epoch: int = 0
+    revision: int = 0
+
+
+class ShardView(NamedTuple):
+    owned: bool
+    servable: bool
+    """True if this peer owns the shard and its status allows serving."""
+    incoming: bool
+    affinity: bool
+    shard_count: int
+    token: Token
+    move: int | None
+    """The revision at which the current move began."""
+    step: v1.Shard.Move.Step
+    source: Source | None
+
+    @staticmethod
+    def of(shard: v1.Shard, peer: str) -> ShardView:
+        move, owned = shard.moving, shard.owner == peer
+        active = shard.status in (v1.Shard.ACTIVE, v1.Shard.PAUSED)
+        has_source = move.to == peer and shard.owner and move.cause != v1.Shard.Move.DIED
+        return ShardView(
+            owned=owned,
+            servable=owned and (active or (shard.status == v1.Shard.MOVING and move.step == PREPARING)),
+            incoming=move.to == peer,
+            affinity=shard.ownership == v1.Namespace.OWNERSHIP_AFFINITY,
+            shard_count=shard.shard_count,
+            token=Token(shard.token.mesh_epoch, shard.token.shard_epoch),
+            move=move.begun if shard.HasField("moving") else None,
+            step=move.step,
+            source=Source(shard.owner, tuple(shard.owner_endpoints)) if has_source else None,
+        )
+
+    def token_in(self, epoch: int) -> Token:
+        """Returns the token with the mesh's current epoch. A record holds the epoch of its last change."""
+        return Token(max(self.token.mesh_epoch, epoch), self.token.shard_epoch)

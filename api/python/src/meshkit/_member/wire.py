@@ -1,0 +1,69 @@
+"""The calls that a member makes to the mesh."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator
+from typing import Protocol
+
+from meshkit import v1
+from meshkit._client import AsyncClient
+from meshkit._context import ContextLike
+from meshkit._errors import MeshError
+from meshkit._feed import Begun, Broken, Feed, Update, shard_feed
+
+# A later response has lost much of its lease.
+_HEARTBEAT_TIMEOUT_S = 2.0
+_HEARTBEAT_ATTEMPT_S = 1.0
+_ACK_TIMEOUT_S = 10.0
+_CLUSTERS_MAX = 8
+
+
+class Wire(Protocol):
+    async def join(self, request: v1.JoinPeerRequest, timeout: float) -> str:
+        """Returns the peer's id. The other calls then use the peer's secret."""
+
+    async def heartbeat(self, request: v1.HeartbeatRequest) -> v1.HeartbeatResponse: ...
+
+    def watch(self, peer: str, mesh: str, epoch: int) -> AsyncGenerator[Begun | Update | Broken, None]:
+        """Starts with a snapshot of at least `epoch`, and never ends."""
+
+    async def acknowledge(self, request: v1.AcknowledgeMoveRequest) -> None: ...
+
+    async def leave(self, peer: str, timeout: float) -> None: ...
+
+    async def close(self) -> None: ...
+
+
+class ClientWire:
+    def __init__(self, context: ContextLike) -> None:
+        self._as_service = self._as_peer = AsyncClient(context)
+
+    async def join(self, request: v1.JoinPeerRequest, timeout: float) -> str:
+        self._as_service.reload_token()
+        response = await self._as_service.join_peer(request, timeout=timeout)
+        self._as_peer = self._as_service.with_token(response.secret)
+        return response.peer.id
+
+    async def heartbeat(self, request: v1.HeartbeatRequest) -> v1.HeartbeatResponse:
+        reachable, unreachable = self._as_peer.reachability()
+        request.reachable_clusters.extend(reachable[:_CLUSTERS_MAX])
+        request.unreachable_clusters.extend(unreachable[:_CLUSTERS_MAX])
+        return await self._as_peer.heartbeat(
+            request, timeout=_HEARTBEAT_TIMEOUT_S, attempt_timeout=_HEARTBEAT_ATTEMPT_S
+        )
+
+    def watch(self, peer: str, mesh: str, epoch: int) -> AsyncGenerator[Begun | Update | Broken, None]:
+        return shard_feed(self._as_peer, v1.WatchShardsRequest(peer=peer), Feed(mesh, epoch))
+
+    async def acknowledge(self, request: v1.AcknowledgeMoveRequest) -> None:
+        await self._as_peer.acknowledge_move(request, timeout=_ACK_TIMEOUT_S)
+
+    async def leave(self, peer: str, timeout: float) -> None:
+        await self._as_peer.leave_peer(v1.LeavePeerRequest(id=peer), timeout=timeout)
+
+    async def close(self) -> None:
+        await self._as_service.close()
+
+
+def is_transient(error: MeshError) -> bool:
+    return error.retryable or error.outcome_unknown or error.code in ("unavailable", "deadline_exceeded")

@@ -1,0 +1,22 @@
+"""Fencing tokens."""
+
+import re
+from typing import NamedTuple
+
+
+class Token(NamedTuple):
+    """The right to serve a shard. The tokens of one shard only grow; compare them with `<`, never as text."""
+
+    mesh_epoch: int
+    shard_epoch: int
+
+    @classmethod
+    def parse(cls, text: str) -> "Token":
+        """Parses the form that `str` returns, such as `1.42`. Raises ValueError for any other text."""
+        match = re.fullmatch(r"([0-9]{1,20})\.([0-9]{1,20})", text)
+        if not match or max(map(int, match.groups())) >= 1 << 64:
+            raise ValueError(f"cannot parse fencing token {text[:48]!r}: expected MESH_EPOCH.SHARD_EPOCH, such as 1.42")
+        return cls(int(match[1]), int(match[2]))
+
+    def __str__(self) -> str:
+        return f"{self.mesh_epoch}.{self.shard_epoch}"

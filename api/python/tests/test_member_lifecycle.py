@@ -1,0 +1,329 @@
+"""The asyncio member against a scripted mesh, in virtual time."""
+
+import asyncio
+import functools
+from asyncio import sleep
+from collections.abc import Awaitable, Callable
+from contextlib import closing
+from typing import Any
+from unittest.mock import patch
+
+import pytest
+from fake_wire import ENDPOINT, KEY, PREPARING, STOPPING, FakeWire, VirtualLoop, incoming, outgoing, owned
+
+from meshkit import Listener, MeshError, Shard, Source, StopReason, Token, aio, v1
+from meshkit._member.invoker import CALLS_MAX
+
+HANGS = 10_000
+
+
+class Recorder(Listener):
+    """Logs its calls. `script` gives a call, such as "stop 8", a duration or an exception."""
+
+    def __init__(self) -> None:
+        self.calls: list[str] = []
+        self.script: dict[str, float | BaseException] = {}
+
+    async def _run(self, call: str, *details: object) -> None:
+        self.calls.append(" ".join(map(str, (call, *details))))
+        step = self.script.get(call, 0)
+        if isinstance(step, BaseException):
+            raise step
+        await sleep(step)
+
+    async def prepare(self, shard: Shard, owner: Source | None) -> None:
+        await self._run(f"prepare {shard}", owner and owner.endpoints[0])
+
+    async def abandon(self, shard: Shard) -> None:
+        await self._run(f"abandon {shard}")
+
+    async def start(self, shard: Shard, token: Token) -> None:
+        await self._run(f"start {shard}", token)
+
+    async def stop(self, shard: Shard, token: Token, why: StopReason) -> None:
+        await self._run(f"stop {shard}", why)
+
+    async def failed(self, error: MeshError) -> None:
+        await self._run("failed", error.code)
+
+
+@pytest.fixture
+def wire(monkeypatch: pytest.MonkeyPatch) -> FakeWire:
+    fake = FakeWire()
+    monkeypatch.setattr("meshkit._member.member.ClientWire", lambda _: fake)
+    return fake
+
+
+@pytest.fixture
+def listener() -> Recorder:
+    return Recorder()
+
+
+def virtual(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
+    """Runs the test in virtual time, and checks that the member leaves nothing running."""
+
+    @functools.wraps(test)
+    def run(**fixtures: Any) -> None:
+        with closing(VirtualLoop()) as loop, patch("meshkit._member.member.LEASE_CLOCK", loop.time):
+            loop.run_until_complete(test(**fixtures))
+            assert not asyncio.all_tasks(loop)
+            assert fixtures["wire"].is_closed
+
+    return run
+
+
+def clock() -> VirtualLoop:
+    loop = asyncio.get_running_loop()
+    assert isinstance(loop, VirtualLoop)
+    return loop
+
+
+async def join(listener: object = None, **options: Any) -> aio.Member:
+    member = await aio.Member.join("orders", endpoint=ENDPOINT, listener=listener, **options)
+    await sleep(0.5)
+    return member
+
+
+@pytest.mark.parametrize("code", ["service_unknown", "scope_missing", "unauthenticated", "join_limit"])
+@virtual
+async def test_final_refusal_fails_the_join_at_once(wire: FakeWire, code: str) -> None:
+    wire.errors["join"] = code
+    with pytest.raises(MeshError, match=code):
+        await join()
+    assert len(wire.joins) == 1 and not wire.has_left
+
+
+@pytest.mark.parametrize("code", ["unavailable", "rate_limited", "name_in_use"])
+@virtual
+async def test_join_waits_with_one_warning(wire: FakeWire, code: str, caplog: pytest.LogCaptureFixture) -> None:
+    wire.errors["join"] = code
+    clock().call_later(20, wire.errors.clear)
+    async with await join():
+        assert len(set(wire.joins)) == 1 < len(wire.joins) < 30
+    messages = [record.getMessage() for record in caplog.records if record.threadName == "MainThread"]
+    assert messages == [f"waiting to join service orders: {code}: scripted {code}"]
+
+
+@pytest.mark.parametrize(
+    ("call", "code"),
+    [("join", "name_in_use"), ("heartbeat", "unavailable"), ("heartbeat", "not_found"), ("watch", "unauthenticated")],
+)
+@virtual
+async def test_join_timeout_names_the_obstacle_and_leaves(wire: FakeWire, call: str, code: str) -> None:
+    wire.errors[call] = code
+    with pytest.raises(MeshError, match=f"{code}: cannot join service orders within 30 s"):
+        await join()
+    assert 30 <= clock().now < 31
+    assert wire.has_left == (call != "join")
+
+
+@virtual
+async def test_cancelled_join_leaves(wire: FakeWire) -> None:
+    wire.errors["watch"] = "unavailable"
+    with pytest.raises(asyncio.TimeoutError):
+        await asyncio.wait_for(join(), 3)
+    assert wire.has_left
+
+
+@virtual
+async def test_claims_and_acks_wait_for_the_callbacks(wire: FakeWire, listener: Recorder) -> None:
+    listener.script = {"prepare 8": 2, "start 8": 2, "stop 8": 2}
+    async with await join(listener) as member:
+        observed = []
+        for shard in (incoming(8), owned(8), outgoing(8)):
+            wire.put(shard)
+            for _ in ("during the callback", "after it"):
+                await sleep(1.5)
+                observed.append((len(wire.acks), bool(member.claim(KEY))))
+    assert observed == [(0, False), (1, False), (1, False), (1, True), (1, False), (2, False)]
+    assert wire.acks == [(8, PREPARING, False), (8, STOPPING, False)]
+    assert listener.calls == ["prepare 8 b:1", "start 8 1.1", "stop 8 moving"]
+
+
+@virtual
+async def test_lost_acknowledgement_is_repeated(wire: FakeWire) -> None:
+    wire.errors["acknowledge"] = "unavailable"
+    wire.put(incoming(8))
+    async with await join():
+        wire.errors.clear()
+        await sleep(5)
+        assert wire.acks == [(8, PREPARING, False)]
+
+
+@virtual
+async def test_readers_see_the_expiry_before_the_loop_runs(wire: FakeWire) -> None:
+    wire.heartbeat_delay = 1.5
+    wire.put(owned(8), owned(8, namespace="cache", ownership="OWNERSHIP_AFFINITY"))
+    async with await join() as member:
+        clock().now = 9.99
+        assert len(member.shards) == 2
+        assert member.claim(KEY) == (Shard("orders", 8), Token(1, 1), False)
+        clock().now = 10
+        assert member.claim(KEY) is None
+        assert member.claim(KEY, namespace="cache") == (Shard("cache", 8), Token(1, 1), True)
+        assert list(member.shards) == [Shard("cache", 8)]
+
+
+@virtual
+async def test_outage_stops_exclusive_shards_until_the_view_catches_up(wire: FakeWire, listener: Recorder) -> None:
+    wire.put(owned(1), owned(2), owned(8, ownership="OWNERSHIP_AFFINITY"))
+    async with await join(listener) as member:
+        wire.errors["heartbeat"] = "unavailable"
+        await sleep(60)
+        wire.errors.clear()
+        wire.response.view_revision = 2
+        await sleep(5)
+        assert member.claim(KEY) == (Shard("orders", 8), Token(1, 1), True)
+        wire.put(owned(1, owner="b"))
+        await sleep(1)
+        assert member.claim(KEY) == (Shard("orders", 8), Token(1, 1), False)
+        assert listener.calls[3:] == ["stop 1 lease", "stop 2 lease", "start 2 1.1"]
+
+
+@virtual
+async def test_new_epoch_replaces_the_watch_and_the_tokens(wire: FakeWire, listener: Recorder) -> None:
+    wire.put(owned(8))
+    async with await join(listener):
+        wire.response.epoch = 2
+        await sleep(2)
+        assert listener.calls == ["start 8 1.1", "stop 8 epoch", "start 8 2.1"]
+
+
+@virtual
+async def test_refused_peer_stops_everything_and_rejoins_after_any_outage(wire: FakeWire, listener: Recorder) -> None:
+    wire.put(owned(8, ownership="OWNERSHIP_AFFINITY"), incoming(1))
+    async with await join(listener) as member:
+        wire.errors = {"heartbeat": "unauthenticated", "join": "unavailable"}
+        await sleep(300)
+        assert not member.shards and listener.calls[2:] == ["stop 8 lease", "abandon 1"]
+        wire.errors.clear()
+        await sleep(5)
+        assert member.claim(KEY) and len(set(wire.joins)) == 1
+
+
+@virtual
+async def test_stop_from_before_a_rejoin_delays_the_acknowledgement(wire: FakeWire, listener: Recorder) -> None:
+    listener.script["stop 8"] = 20
+    wire.put(owned(8))
+    async with await join(listener):
+        wire.errors["heartbeat"] = "not_found"
+        await sleep(1)
+        wire.errors.clear()
+        wire.put(outgoing(8))
+        await sleep(15)
+        assert not wire.acks
+        await sleep(10)
+        assert wire.acks == [(8, STOPPING, False)]
+
+
+@virtual
+async def test_lost_name_ends_the_member_visibly(
+    wire: FakeWire, listener: Recorder, caplog: pytest.LogCaptureFixture
+) -> None:
+    member = await join(listener)
+    wire.errors = {"heartbeat": "unauthenticated", "join": "name_in_use"}
+    assert not await member.wait(25)
+    with pytest.raises(MeshError, match="name_in_use"):
+        await member.wait()
+    assert listener.calls == ["failed name_in_use"] and "peer a has ended" in caplog.text
+
+
+@pytest.mark.parametrize("step", [ValueError(), HANGS])
+@virtual
+async def test_failed_prepare_refuses_the_move(wire: FakeWire, listener: Recorder, step: Any) -> None:
+    listener.script["prepare 1"] = step
+    wire.put(incoming(1), incoming(2))
+    async with await join(listener) as member:
+        assert (2, PREPARING, False) in wire.acks
+        assert not await member.wait(35)
+        assert (1, PREPARING, True) in wire.acks
+    assert sorted(listener.calls[2:]) == ["abandon 1", "abandon 2"]
+
+
+@pytest.mark.parametrize("step", [ValueError(), SystemExit(), asyncio.CancelledError(), HANGS])
+@virtual
+async def test_failed_start_ends_the_member(wire: FakeWire, listener: Recorder, step: Any) -> None:
+    listener.script["start 8"] = step
+    wire.put(owned(1))
+    member = await join(listener)
+    wire.put(owned(8))
+    with pytest.raises(MeshError, match="start for shard orders/8"):
+        await member.wait()
+    assert listener.calls[2:] == ["stop 1 leaving", "stop 8 leaving", "failed listener_failed"]
+    assert wire.has_left and not member.shards
+
+
+@virtual
+async def test_raising_stop_is_not_acknowledged_and_the_shard_restarts(wire: FakeWire, listener: Recorder) -> None:
+    listener.script["stop 8"] = ValueError()
+    wire.put(owned(8))
+    async with await join(listener) as member:
+        wire.put(outgoing(8))
+        await sleep(60)
+        wire.put(owned(8))
+        await sleep(1)
+        assert member.claim(KEY)
+    assert not wire.acks and not wire.has_left
+
+
+@virtual
+async def test_hanging_stop_ends_the_member_at_its_deadline(wire: FakeWire, listener: Recorder) -> None:
+    listener.script["stop 1"] = HANGS
+    wire.put(owned(1), owned(8))
+    member = await join(listener)
+    wire.put(outgoing(1))
+    await sleep(25)
+    assert member.claim(KEY)
+    with pytest.raises(MeshError, match="stop for shard orders/1 did not return within 30 s"):
+        await member.wait()
+    assert not wire.acks and not wire.has_left
+
+
+@virtual
+async def test_shard_lost_during_or_before_its_start_is_never_claimed(wire: FakeWire, listener: Recorder) -> None:
+    numbers = range(CALLS_MAX + 1)
+    listener.script = {f"start {number}": 5 for number in numbers}
+    wire.put(*map(owned, numbers))
+    async with await join(listener) as member:
+        wire.put(*(owned(number, owner="b") for number in numbers))
+        await sleep(1)
+        assert len(listener.calls) == CALLS_MAX
+        await sleep(10)
+        assert not member.shards
+    assert sorted(listener.calls[CALLS_MAX:]) == sorted(f"stop {number} lost" for number in range(CALLS_MAX))
+
+
+@virtual
+async def test_hand_over_serves_until_each_move_or_the_deadline(wire: FakeWire, listener: Recorder) -> None:
+    wire.response.hand_over_ended = False
+    wire.put(owned(1), owned(8))
+    member = await join(listener)
+    member.stop_nowait()
+    wire.put(outgoing(1))
+    await sleep(20)
+    assert member.claim(KEY) and wire.heartbeats[-1].condition == v1.Presence.HANDING_OVER
+    assert await member.wait(5)
+    assert listener.calls[2:] == ["stop 1 moving", "stop 8 leaving"]
+    assert wire.heartbeats[-1].condition == v1.Presence.LEAVING and wire.has_left
+
+
+@virtual
+async def test_heartbeats_carry_the_recorded_load_and_the_report(wire: FakeWire) -> None:
+    wire.put(*map(owned, range(20)))
+    async with await join() as member:
+        assert wire.heartbeats[-1].capacity == 0
+        member.report(busy=True, telemetry={"backlog": 3})
+        for _ in range(10):
+            for shard in member.shards:
+                member.record(shard, 100 * shard)
+            await sleep(1)
+        last = wire.heartbeats[-1]
+        assert last.load == pytest.approx(19_000, rel=0.01) and last.capacity > 0
+        assert [hot.shard for hot in last.hottest] == list(range(19, 3, -1))
+        assert (last.condition, last.telemetry["backlog"]) == (v1.Presence.BUSY, 3)
+        await sleep(10)
+        assert wire.heartbeats[-1].load == 0
+        with pytest.raises(ValueError, match="cost of nan"):
+            member.record(1, float("nan"))
+        with pytest.raises(ValueError, match="cannot report load"):
+            member.report(load=2**53)

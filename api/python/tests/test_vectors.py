@@ -1,0 +1,56 @@
+"""The vectors that all SDKs share (api/vectors)."""
+
+from itertools import pairwise
+from typing import Any
+
+import pytest
+from devmesh import vectors
+from google.protobuf.json_format import ParseDict
+
+from meshkit import MeshError, Token, shard_of, v1
+from meshkit._feed import Feed, Update
+from meshkit._router.shard_map import ABSENT, ShardMap
+
+
+def test_keys_map_to_the_shared_shards() -> None:
+    keys = vectors("keys")
+    for case in keys["cases"]:
+        key = bytes.fromhex(case["hex"])
+        assert shard_of(key, 1 << 64) == shard_of(case.get("text", key), 1 << 64) == int(case["hash"], 16)
+        assert [shard_of(key, count) for count in keys["counts"]] == case["shards"]
+
+
+def test_tokens_parse_print_and_ascend() -> None:
+    cases = vectors("tokens")
+    tokens = [Token(int(case["meshEpoch"]), int(case["shardEpoch"])) for case in cases["ascending"]]
+    assert all(lower < higher for lower, higher in pairwise(tokens))
+    for token, case in zip(tokens, cases["ascending"], strict=True):
+        assert (Token.parse(case["text"]), f"{token}") == (token, case["text"])
+    for text in cases["invalid"]:
+        with pytest.raises(ValueError, match="cannot parse fencing token"):
+            Token.parse(text)
+
+
+def describe(shards: ShardMap, number: int) -> dict[str, Any]:
+    owner, endpoints = shards.peers.get(shards.owners[number], (None, ()))
+    token = Token(shards.epoch, shards.shard_epochs[number])
+    return {"shard": number, "owner": owner, "endpoints": list(endpoints), "token": str(token)}
+
+
+@pytest.mark.parametrize("case", vectors("resume")["cases"], ids=lambda case: case["name"])
+def test_watch_resumes(case: dict[str, Any]) -> None:
+    feed, shards = Feed(), ShardMap()
+    for step in case["steps"]:
+        if "error" in step:
+            feed.fail(step["error"])
+        elif "expect" in step:
+            present = [describe(shards, number) for number, owner in enumerate(shards.owners) if owner != ABSENT]
+            assert {"resumeToken": feed.resume_token, "revision": shards.revision, "shards": present} == step["expect"]
+        elif step.get("refused"):
+            with pytest.raises(MeshError) as refusal:
+                feed.take(ParseDict(step["message"], v1.WatchMessage()))
+            feed.fail(refusal.value.code)
+        else:
+            for event in feed.take(ParseDict(step["message"], v1.WatchMessage())):
+                if isinstance(event, Update):
+                    shards = shards.updated(event, feed.mesh, feed.epoch, feed.resume_token)
