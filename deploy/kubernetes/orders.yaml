@@ -1,0 +1,58 @@
+# An example service: the pods of samples/cache join "orders" with one shared credential.
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: orders
+  namespace: meshkit
+spec:
+  replicas: 3
+  # A pod hands its shards over on SIGTERM, so its replacement starts first.
+  strategy:
+    rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
+  selector:
+    matchLabels: {app: orders}
+  template:
+    metadata:
+      labels: {app: orders}
+    spec:
+      terminationGracePeriodSeconds: 60
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        seccompProfile: {type: RuntimeDefault}
+      containers:
+        - name: cache
+          image: meshkit-cache:0.2.0
+          args: ["8080", --host, $(POD_IP)]
+          env:
+            - name: POD_IP
+              valueFrom:
+                fieldRef: {fieldPath: status.podIP}
+            - name: MESH_PEER_NAME
+              valueFrom:
+                fieldRef: {fieldPath: metadata.name}
+            - {name: MESH_CONTEXT, value: /etc/meshkit/context.toml}
+            - {name: MESH_TOKEN_FILE, value: /run/meshkit/orders.jwt}
+          ports:
+            - {name: http, containerPort: 8080}
+          readinessProbe:
+            httpGet: {port: http, path: /status}
+            periodSeconds: 2
+          resources:
+            requests: {cpu: 100m, memory: 128Mi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: config, mountPath: /etc/meshkit}
+            - {name: credentials, mountPath: /run/meshkit}
+      volumes:
+        - name: config
+          configMap: {name: meshkit}
+        - name: credentials
+          secret: {secretName: orders, defaultMode: 0440}

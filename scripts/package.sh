@@ -1,0 +1,154 @@
+#!/usr/bin/env bash
+# Builds the files of a release: two Debian packages, a tarball, the Python wheel, an image recipe and SHA256SUMS.
+#
+#   scripts/package.sh [--programs DIR] [--out DIR] [--base IMAGE] [--fast]
+#
+#   --programs DIR   package the meshkit-node and mesh in DIR instead of building them
+#   --out DIR        write the files there, replacing those of an earlier run (default: target/packages)
+#   --base IMAGE     base of the container image (default: debian:12-slim)
+#   --fast           compress lightly and build no image, for tests
+#
+# It needs Debian's dpkg-dev and python3-venv. The image is built if podman, buildah or docker already has its base.
+set -euo pipefail
+umask 022
+root=$(cd -- "$(dirname -- "${BASH_SOURCE[0]}")/.." && pwd)
+
+fail() {
+    echo "package: $*" >&2
+    exit 1
+}
+
+build_programs() {
+    # shellcheck source=scripts/setup.sh
+    . "$root/scripts/setup.sh"
+    cargo_build --profile dist -p meshkit-node -p meshkit-cli
+    programs=$TARGET_DIR/dist
+}
+
+# Lays out the files that go under /usr (Debian package) or /usr/local (tarball).
+stage_prefix() {
+    local program share=$prefix/share
+    mkdir -p "$prefix/bin" "$share"/{bash-completion/completions,zsh/vendor-completions,fish/vendor_completions.d}
+    for program in meshkit-node mesh; do
+        [[ -x $programs/$program ]] || fail "cannot package $programs/$program: there is no such program"
+        [[ $("$programs/$program" --version | cut -d' ' -f2) == "$version" ]] ||
+            fail "cannot package $programs/$program: its version is not $version"
+        strip --remove-section=.comment -o "$prefix/bin/$program" "$programs/$program"
+        chmod 755 "$prefix/bin/$program"
+    done
+    "$prefix/bin/mesh" completions bash >"$share/bash-completion/completions/mesh"
+    "$prefix/bin/mesh" completions zsh >"$share/zsh/vendor-completions/_mesh"
+    "$prefix/bin/mesh" completions fish >"$share/fish/vendor_completions.d/mesh.fish"
+    install -D -m 644 -t "$prefix/lib/systemd/system" "$root"/deploy/systemd/*.service
+    install -D -m 644 -t "$share/meshkit/cache" "$root"/samples/cache/*.py
+    install -D -m 644 -t "$share/doc/meshkit" "$root"/{README.md,NOTICE}
+    install -m 644 "$root/deploy/regions/witness.toml" "$share/meshkit"
+    "$prefix/bin/meshkit-node" config print-default >"$share/meshkit/node.toml"
+}
+
+# Prints the packages of the shared libraries that the programs link to. dpkg-shlibdeps needs a debian/control, even if empty.
+library_depends() {
+    install -D /dev/null "$work/debian/control"
+    (cd "$work" && dpkg-shlibdeps -O "$prefix"/bin/*) | sed 's/^shlibs:Depends=//'
+}
+
+# make_deb NAME [LIBRARIES]: packs $work/NAME with the control files in deploy/debian/NAME.
+make_deb() {
+    local tree=$work/$1 from=$root/deploy/debian/$1
+    install -D -m 644 -t "$tree/usr/share/doc/$1" "$root/deploy/debian/copyright"
+    printf '%s (%s) stable; urgency=medium\n\n  * Release %s.\n\n -- %s  %s\n' "$1" "$version" "$version" "$maintainer" \
+        "$(date -uR -d "@$SOURCE_DATE_EPOCH")" | gzip -9n >"$tree/usr/share/doc/$1/changelog.gz"
+    install -D -m 755 -t "$tree/DEBIAN" "$from"/{pre,post}*
+    {
+        sed "s/@ARCHITECTURE@/$(dpkg --print-architecture)/; s/@LIBRARIES@/${2:-}/" "$from/control"
+        printf 'Version: %s\nMaintainer: %s\nInstalled-Size: %s\n' "$version" "$maintainer" \
+            "$(du -sk --apparent-size "$tree/usr" | cut -f1)"
+    } >"$tree/DEBIAN/control"
+    (cd "$tree" && find usr -type f -print0 | LC_ALL=C sort -z | xargs -0 md5sum >DEBIAN/md5sums)
+    dpkg-deb --root-owner-group "-Z$deb_compressor" "-z$level" --build "$tree" "$files" >/dev/null
+}
+
+make_tarball() {
+    local name
+    name=meshkit-$version-$(uname -m)-linux
+    cp -a "$prefix" "$work/$name"
+    install -m 644 "$root/LICENSE" "$work/$name/share/doc/meshkit"
+    mv "$work/$name"/share/zsh/{vendor-completions,site-functions}
+    sed -i 's|=/usr/bin/meshkit-node|=/usr/local/bin/meshkit-node|' "$work/$name"/lib/systemd/system/*
+    tar -C "$work" --sort=name --owner=0 --group=0 --mtime="@$SOURCE_DATE_EPOCH" -c "$name" | gzip -n "-$level" >"$files/$name.tar.gz"
+}
+
+make_wheel() {
+    "$root/scripts/clients.sh" sdk
+    "$root/scripts/python.sh" -m build --no-isolation --wheel -o "$files" "$root/api/python" >"$work/wheel.log" 2>&1 ||
+        fail "cannot build the wheel: $(cat "$work/wheel.log")"
+    python3 -m zipfile -e "$files"/*.whl "$work/python3-meshkit/usr/lib/python3/dist-packages"
+    # Without this list, pip refuses to uninstall files that belong to dpkg.
+    rm "$work"/python3-meshkit/usr/lib/python3/dist-packages/*.dist-info/RECORD
+}
+
+make_image() {
+    local engine tag=meshkit:$version archive=$files/meshkit-$version-image.tar
+    for engine in podman buildah docker; do
+        timeout 30 "$engine" inspect --type image "$base" >/dev/null 2>&1 || continue
+        "$engine" build --build-arg "BASE=$base" --target node -t "$tag" -f "$files/Containerfile" "$files" >&2
+        if [[ $engine == buildah ]]; then
+            buildah push --quiet "$tag" "oci-archive:$archive:$tag"
+        else
+            "$engine" save -o "$archive" "$tag"
+        fi
+        return
+    done
+    echo "package: no image was built, because no container engine has $base. To build it:" >&2
+    echo "  docker build --target node -t $tag -f $out/Containerfile $out" >&2
+}
+
+# Removes only files that this script makes, so that `meshkit_*.deb` matches one version.
+publish() {
+    (cd "$files" && sha256sum -- *) >"$work/SHA256SUMS"
+    rm -f "$out"/{meshkit_*.deb,python3-meshkit_*.deb,meshkit-*.whl,meshkit-*-linux.tar.gz,meshkit-*-image.tar}
+    mv "$files"/* "$work/SHA256SUMS" "$out"
+    echo "package: wrote to $out"
+    (cd "$out" && cut -d' ' -f3 SHA256SUMS | xargs du -h SHA256SUMS)
+}
+
+programs='' out=$root/target/packages base=debian:12-slim
+deb_compressor=xz level=6 image=true
+while [[ $# -gt 0 ]]; do
+    case $1 in
+    --programs | --out | --base)
+        [[ -n ${2:-} ]] || fail "$1 needs a value"
+        printf -v "${1#--}" %s "$2"
+        shift
+        ;;
+    --fast) deb_compressor=gzip level=1 image=false ;;
+    -h | --help) exec sed -n '2,/^set/s/^# \?//p' "$0" ;;
+    *) fail "unknown argument '$1'; see --help" ;;
+    esac
+    shift
+done
+for tool in dpkg-deb dpkg-shlibdeps strip python3; do
+    command -v "$tool" >/dev/null || fail "cannot find $tool (Debian: apt-get install dpkg-dev python3-venv)"
+done
+
+version=$(sed -n '/^\[workspace.package\]/,/^$/s/^version = "\(.*\)"/\1/p' "$root/Cargo.toml")
+maintainer="${DEBFULLNAME:-The MeshKit authors} <${DEBEMAIL:-maintainers@meshkit.example}>"
+mkdir -p -- "$out"
+out=$(realpath -- "$out")
+[[ -n $programs ]] || build_programs
+SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git -C "$root" log -1 --format=%ct 2>/dev/null || date +%s)}
+export SOURCE_DATE_EPOCH
+work=$(mktemp -d "$out/.work.XXXXXX")
+trap 'rm -rf "$work"' EXIT
+files=$work/files prefix=$work/meshkit/usr
+mkdir -p "$files" "$work/meshkit/DEBIAN"
+
+stage_prefix
+make_tarball
+libraries=$(library_depends)
+make_deb meshkit "$libraries"
+make_wheel
+make_deb python3-meshkit
+install -m 644 "$root/deploy/container/Containerfile" "$files"
+if $image; then make_image; fi
+publish
