@@ -1,5 +1,8 @@
 //! Both sides in turns.
 
+mod cli;
+mod failover;
+
 use std::{sync::Arc, time::Duration};
 
 use api_client::{Endpoint, TlsConnect};
@@ -10,7 +13,7 @@ use crate::{
     etcd::{self, Etcd},
     load::{self, Kind, Sample},
     mesh::{Mesh, Patches},
-    table::{Machine, Report, Row},
+    table::{Machine, Report, Row, Times},
     usage,
 };
 
@@ -46,6 +49,10 @@ pub struct Plan {
     pub window: Duration,
     /// Who runs.
     pub sides: Sides,
+    /// Leader kills on each side. 0 leaves the failover out.
+    pub kills: u32,
+    /// Runs of each side's command-line client. 0 leaves them out.
+    pub cli_runs: u32,
 }
 
 struct Running {
@@ -74,13 +81,13 @@ pub fn run(plan: &Plan, mut progress: impl FnMut(String)) -> Result<Report> {
         Sides::Mesh => None,
     };
     runtime.block_on(mesh.register(plan.keys))?;
-    let running = Running {
+    let mut running = Running {
         patches: mesh.target()?,
         mesh,
         etcd,
     };
     let mut rows = Vec::new();
-    if plan.kinds.contains(&Kind::Get) {
+    if plan.kinds.contains(&Kind::Get) || plan.cli_runs > 0 {
         fill(&runtime, &running, plan)?;
     }
     for kind in &plan.kinds {
@@ -95,6 +102,10 @@ pub fn run(plan: &Plan, mut progress: impl FnMut(String)) -> Result<Report> {
             rows.push(row(&runtime, &running, plan, load, &mut progress)?);
         }
     }
+    let measured_mesh = (plan.sides != Sides::Etcd).then_some(&running.mesh);
+    let cli = cli::measure(measured_mesh, running.etcd.as_ref(), plan.cli_runs)?;
+    // The kills come last, because a restarted member has cold caches.
+    let failover = runtime.block_on(kill_leaders(&mut running, plan, &mut progress))?;
     Ok(Report {
         machine: Machine {
             cores: std::thread::available_parallelism().map_or(0, usize::from),
@@ -106,7 +117,28 @@ pub fn run(plan: &Plan, mut progress: impl FnMut(String)) -> Result<Report> {
         warmup: plan.warmup,
         window: plan.window,
         rows,
+        profile: usage::profile()?,
+        failover,
+        cli,
     })
+}
+
+/// Kills the leader of each side in turns.
+async fn kill_leaders(running: &mut Running, plan: &Plan, progress: &mut impl FnMut(String)) -> Result<Times> {
+    let mut times = Times::default();
+    for kill in 1..=plan.kills {
+        if let Some(etcd) = &mut running.etcd {
+            let outage = failover::measure(etcd, &Etcd).await?;
+            progress(format!("Leader kill {kill}, Etcd: {} ms", outage.as_millis()));
+            times.etcd.push(outage);
+        }
+        if plan.sides != Sides::Etcd {
+            let outage = failover::measure(&mut running.mesh, &running.patches).await?;
+            progress(format!("Leader kill {kill}, Mesh: {} ms", outage.as_millis()));
+            times.mesh.push(outage);
+        }
+    }
+    Ok(times)
 }
 
 fn row(

@@ -31,10 +31,34 @@ const READY_WITHIN: Duration = Duration::from_secs(30);
 
 /// The running members. Dropping it kills them.
 pub struct Cluster {
-    members: Vec<Running>,
+    /// In the order of `endpoints`. A killed member is `None`.
+    members: Vec<Option<Running>>,
+    launcher: Launcher,
     endpoints: Vec<Endpoint>,
     tls: Arc<TlsConnect>,
     version: String,
+}
+
+/// The arguments that start a member, kept for restarts.
+struct Launcher {
+    program: PathBuf,
+    files: Files,
+    /// The client port and the peer port of each member.
+    ports: Vec<(u16, u16)>,
+    initial_cluster: String,
+}
+
+impl Launcher {
+    /// Starts a member. etcd ignores the initial cluster if the member already has data.
+    fn start(&self, member: usize) -> Result<Running> {
+        member_process(
+            &self.program,
+            &self.files,
+            member,
+            self.ports[member],
+            &self.initial_cluster,
+        )
+    }
 }
 
 struct Files {
@@ -57,17 +81,16 @@ impl Cluster {
             .enumerate()
             .map(|(member, port)| format!("m{member}=https://127.0.0.1:{port}"))
             .collect();
-        let mut members = Vec::new();
-        for (member, (client, peer)) in client_ports.iter().zip(&peer_ports).enumerate() {
-            members.push(member_process(
-                &program,
-                &files,
-                member,
-                (*client, *peer),
-                &initial.join(","),
-            )?);
-        }
         let ca = read(&files.ca)?;
+        let launcher = Launcher {
+            program,
+            files,
+            ports: client_ports.iter().copied().zip(peer_ports).collect(),
+            initial_cluster: initial.join(","),
+        };
+        let members = (0..MEMBERS)
+            .map(|member| launcher.start(member).map(Some))
+            .collect::<Result<Vec<_>>>()?;
         let tls = TlsConnect::new(Some(&ca), None).map_err(|error| Error::Call {
             doing: "TLS".into(),
             error,
@@ -78,25 +101,61 @@ impl Cluster {
             .collect::<Result<Vec<_>>>()?;
         let mut cluster = Self {
             members,
+            launcher,
             endpoints,
             tls: Arc::new(tls),
             version: String::new(),
         };
+        cluster.version = cluster.wait_for_leader().await?.1;
+        Ok(cluster)
+    }
+
+    /// Returns the leader's endpoint and version, once all members respond and one of them leads.
+    async fn wait_for_leader(&self) -> Result<(Endpoint, String)> {
         let start = Instant::now();
         loop {
-            if let Some((_, version)) = cluster.ask().await {
-                cluster.version = version;
-                return Ok(cluster);
+            if let Some(leader) = self.ask().await {
+                return Ok(leader);
             }
             if start.elapsed() > READY_WITHIN {
-                let seconds = READY_WITHIN.as_secs();
+                let logs = self.launcher.files.directory.display();
                 return Err(Error::Late {
-                    what: format!("etcd to elect a leader; logs in {}", directory.display()),
-                    seconds,
+                    what: format!("etcd to elect a leader; logs in {logs}"),
+                    seconds: READY_WITHIN.as_secs(),
                 });
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
+    }
+
+    /// Returns the client endpoints of all members.
+    pub(crate) fn endpoints(&self) -> &[Endpoint] {
+        &self.endpoints
+    }
+
+    /// Returns the file of the CA certificate that clients trust.
+    pub(crate) fn ca_file(&self) -> &Path {
+        &self.launcher.files.ca
+    }
+
+    /// Sends SIGKILL to a member, and returns when the process is gone.
+    pub(crate) fn kill(&mut self, endpoint: &Endpoint) -> Result<()> {
+        let member = self.member_at(endpoint)?;
+        // Dropping a process kills it.
+        self.members[member] = None;
+        Ok(())
+    }
+
+    /// Starts a killed member with its data. Does not wait until it is ready.
+    pub(crate) fn restart(&mut self, endpoint: &Endpoint) -> Result<()> {
+        let member = self.member_at(endpoint)?;
+        self.members[member] = Some(self.launcher.start(member)?);
+        Ok(())
+    }
+
+    fn member_at(&self, endpoint: &Endpoint) -> Result<usize> {
+        let member = self.endpoints.iter().position(|other| other == endpoint);
+        member.ok_or_else(|| Error::Worthless(format!("cannot find an etcd member at {endpoint}")))
     }
 
     /// The program's version.
@@ -106,19 +165,15 @@ impl Cluster {
 
     /// The members' process ids.
     pub fn pids(&self) -> Vec<u32> {
-        self.members.iter().map(Running::pid).collect()
+        self.members.iter().flatten().map(Running::pid).collect()
     }
 
     /// The endpoint of the member that leads, and what is needed to connect.
     ///
     /// # Errors
-    /// Where none says that it leads.
+    /// No member leads within 30 s.
     pub async fn leader(&self) -> Result<(Arc<TlsConnect>, Endpoint)> {
-        let late = || Error::Late {
-            what: "an etcd member to lead".into(),
-            seconds: 0,
-        };
-        let (endpoint, _) = self.ask().await.ok_or_else(late)?;
+        let (endpoint, _) = self.wait_for_leader().await?;
         Ok((Arc::clone(&self.tls), endpoint))
     }
 
@@ -126,7 +181,7 @@ impl Cluster {
     pub async fn follower(&self) -> Option<(Endpoint, u32)> {
         let (leader, _) = self.ask().await?;
         let at = self.endpoints.iter().position(|endpoint| *endpoint != leader)?;
-        Some((self.endpoints.get(at)?.clone(), self.members.get(at)?.pid()))
+        Some((self.endpoints.get(at)?.clone(), self.members.get(at)?.as_ref()?.pid()))
     }
 
     /// The leader's endpoint and version, where all members answer and one says that it leads.

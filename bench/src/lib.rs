@@ -6,6 +6,7 @@
 //!
 //! Not here: what is claimed (`docs/performance.md`), and tests of correctness (`jepsen-style-tests/`, `chaos/`).
 
+pub mod baseline;
 pub mod compare;
 mod error;
 pub mod etcd;
@@ -13,10 +14,12 @@ pub mod link;
 pub mod load;
 pub mod mesh;
 pub mod plan;
+pub mod ratios;
 pub mod rebalance;
 pub mod recover;
 pub mod regions;
 pub mod report;
+pub mod scale;
 pub mod service;
 pub mod shards;
 pub mod table;

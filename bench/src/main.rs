@@ -8,13 +8,14 @@ use std::{path::PathBuf, process::ExitCode, time::Duration};
 
 use clap::{Parser, Subcommand, ValueEnum};
 use meshkit_bench::{
+    baseline::Baseline,
     compare::{self, Sides},
     load::Kind,
     plan, rebalance,
     recover::{self, Part},
     regions,
     report::Report,
-    service, shards, transports, watchers,
+    scale, service, shards, transports, usage, watchers,
 };
 
 /// Measures the mesh beside etcd.
@@ -27,32 +28,7 @@ struct Arguments {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Start both, load them in turns, and print a table of ratios. Needs etcd (`apt-get install etcd-server`).
-    Compare {
-        /// Numbers of clients.
-        #[arg(long, value_delimiter = ',', default_values_t = [1, 64, 256])]
-        clients: Vec<usize>,
-        /// Loads.
-        #[arg(long, value_delimiter = ',', default_values_t = [Load::Put, Load::Get])]
-        loads: Vec<Load>,
-        /// Measurements of each side at each load.
-        #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
-        rounds: u32,
-        /// How long a measurement counts.
-        #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=3_600))]
-        seconds: u64,
-        /// How long it runs before.
-        #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(0..=600))]
-        warmup: u64,
-        /// Peers, and etcd's keys.
-        #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(1..=10_000))]
-        keys: u64,
-        /// Who runs.
-        #[arg(long, value_enum, default_value_t)]
-        sides: Sides,
-        /// A document to put the table into, between its two marks.
-        #[arg(long)]
-        write: Option<PathBuf>,
-    },
+    Compare(Compare),
     /// Read one peer over HTTP/2 and over HTTP/3 in turns, and print what a request costs the node.
     Transports {
         /// How many read at once.
@@ -103,6 +79,8 @@ enum Command {
     Regions(regions::Options),
     /// Measure router lookups, a router's start from its file, and many joins at once.
     Service(service::Options),
+    /// Measure costs at the usual size and at ten times that. Exits 1 if one grows over 25 % faster than the records.
+    Scale(scale::Options),
     /// Fill a mesh, and measure how its nodes come back and how much memory they take.
     Recover {
         /// Peers.
@@ -121,6 +99,97 @@ enum Command {
         #[arg(long = "set", value_name = "NAME=VALUE", value_parser = variable)]
         environment: Vec<(String, String)>,
     },
+}
+
+/// The options of `compare`.
+#[derive(Debug, clap::Args)]
+struct Compare {
+    /// Numbers of clients.
+    #[arg(long, value_delimiter = ',', default_values_t = [1, 64, 256])]
+    clients: Vec<usize>,
+    /// Loads and other measurements.
+    #[arg(long, value_delimiter = ',', default_values_t = [Load::Put, Load::Get, Load::Failover, Load::Cli])]
+    loads: Vec<Load>,
+    /// Measurements of each side at each load.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
+    rounds: u32,
+    /// How long a measurement counts.
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=3_600))]
+    seconds: u64,
+    /// How long it runs before.
+    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(0..=600))]
+    warmup: u64,
+    /// Peers, and etcd's keys.
+    #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(1..=10_000))]
+    keys: u64,
+    /// Who runs.
+    #[arg(long, value_enum, default_value_t)]
+    sides: Sides,
+    /// A document to put the table into, between its two marks.
+    #[arg(long)]
+    write: Option<PathBuf>,
+    /// Leader kills on each side, for `failover`.
+    #[arg(long, default_value_t = 7, value_parser = clap::value_parser!(u32).range(1..=100))]
+    kills: u32,
+    /// Runs of each command, for `cli`.
+    #[arg(long, default_value_t = 31, value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    cli_runs: u32,
+    /// Exit 1 if a ratio is worse than in this file by more than 20 % (`cli`: 30 %, `failover`: 50 %).
+    #[arg(long, value_name = "FILE", conflicts_with = "record")]
+    check: Option<PathBuf>,
+    /// Write this run's ratios to a JSON file, for `--check`.
+    #[arg(long, value_name = "FILE")]
+    record: Option<PathBuf>,
+}
+
+impl Compare {
+    fn plan(&self) -> compare::Plan {
+        let kind = |load: &Load| match load {
+            Load::Put => Some(Kind::Put),
+            Load::Get => Some(Kind::Get),
+            Load::Failover | Load::Cli => None,
+        };
+        let if_selected = |load: Load, count: u32| if self.loads.contains(&load) { count } else { 0 };
+        compare::Plan {
+            kinds: self.loads.iter().filter_map(kind).collect(),
+            clients: self.clients.iter().map(|&clients| clients.clamp(1, 4_096)).collect(),
+            keys: usize::try_from(self.keys).unwrap_or(1_000),
+            rounds: self.rounds,
+            warmup: Duration::from_secs(self.warmup),
+            window: Duration::from_secs(self.seconds),
+            sides: self.sides,
+            kills: if_selected(Load::Failover, self.kills),
+            cli_runs: if_selected(Load::Cli, self.cli_runs),
+        }
+    }
+
+    /// Measures and prints. Returns true if no call failed and no ratio regressed.
+    fn run(&self) -> meshkit_bench::Result<bool> {
+        // Read first, so that a bad file does not cost a whole run.
+        let profile = usage::profile()?;
+        let baseline = self
+            .check
+            .as_deref()
+            .map(|path| Baseline::read(path, &profile))
+            .transpose()?;
+        let report = compare::run(&self.plan(), |line| eprintln!("{line}"))?;
+        println!("{}", report.markdown());
+        if let Some(path) = &self.write {
+            report.write(path)?;
+        }
+        let mut passed = report.errors() == 0;
+        match &self.record {
+            Some(path) if passed => Baseline::new(&profile, &report.figures()).write(path)?,
+            Some(_) => eprintln!("meshkit-bench: cannot record ratios: calls failed; run it again"),
+            None => {}
+        }
+        if let Some(baseline) = baseline {
+            let verdicts = baseline.check(&report.figures());
+            println!("{}", verdicts.markdown());
+            passed &= verdicts.passed();
+        }
+        Ok(passed)
+    }
 }
 
 /// How many watch, and how.
@@ -161,6 +230,10 @@ enum Load {
     Put,
     /// Linearizable reads.
     Get,
+    /// Time from killing the leader to the first acknowledged write.
+    Failover,
+    /// Wall time of `mesh peers get`, and of `etcdctl get` if installed.
+    Cli,
 }
 
 impl std::fmt::Display for Load {
@@ -168,6 +241,8 @@ impl std::fmt::Display for Load {
         f.write_str(match self {
             Self::Put => "put",
             Self::Get => "get",
+            Self::Failover => "failover",
+            Self::Cli => "cli",
         })
     }
 }
@@ -176,29 +251,22 @@ impl std::fmt::Display for Load {
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
-    let (clients, loads, rounds, seconds, warmup, keys, sides, write) = match Arguments::parse().command {
-        Command::Compare {
-            clients,
-            loads,
-            rounds,
-            seconds,
-            warmup,
-            keys,
-            sides,
-            write,
-        } => (clients, loads, rounds, seconds, warmup, keys, sides, write),
+    match Arguments::parse().command {
+        Command::Compare(options) => match options.run() {
+            Ok(passed) => ExitCode::from(u8::from(!passed)),
+            Err(error) => printed(Err(error)),
+        },
+        Command::Scale(options) => judged(scale::run(options, |line| eprintln!("{line}"))),
         Command::Transports {
             clients,
             rounds,
             seconds,
-        } => {
-            return transports(transports::Plan {
-                clients: usize::try_from(clients).unwrap_or(1),
-                rounds,
-                window: Duration::from_secs(seconds),
-            });
-        }
-        Command::Watchers(shape) => return printed(watchers::run(shape.plan(), |line| eprintln!("{line}"))),
+        } => transports(transports::Plan {
+            clients: usize::try_from(clients).unwrap_or(1),
+            rounds,
+            window: Duration::from_secs(seconds),
+        }),
+        Command::Watchers(shape) => printed(watchers::run(shape.plan(), |line| eprintln!("{line}"))),
         Command::Shards {
             peers,
             namespaces,
@@ -215,7 +283,7 @@ fn main() -> ExitCode {
                 window: Duration::from_secs(seconds),
                 etcd: !no_etcd,
             };
-            return printed(shards::run(plan, |line| eprintln!("{line}")));
+            printed(shards::run(plan, |line| eprintln!("{line}")))
         }
         Command::Plan {
             peers,
@@ -227,11 +295,11 @@ fn main() -> ExitCode {
                 namespaces: namespaces.into(),
                 shards,
             };
-            return printed(plan::run(plan, |line| eprintln!("{line}")));
+            printed(plan::run(plan, |line| eprintln!("{line}")))
         }
-        Command::Rebalance(options) => return printed(rebalance::run(options, |line| eprintln!("{line}"))),
-        Command::Regions(options) => return judged(regions::run(&options, |line| eprintln!("{line}"))),
-        Command::Service(options) => return judged(service::run(options, |line| eprintln!("{line}"))),
+        Command::Rebalance(options) => printed(rebalance::run(options, |line| eprintln!("{line}"))),
+        Command::Regions(options) => judged(regions::run(&options, |line| eprintln!("{line}"))),
+        Command::Service(options) => judged(service::run(options, |line| eprintln!("{line}"))),
         Command::Recover {
             peers,
             entries,
@@ -244,35 +312,7 @@ fn main() -> ExitCode {
                 entries: usize::try_from(entries).unwrap_or(usize::MAX),
                 etcd: !no_etcd,
             };
-            return recover(plan, &parts, &environment);
-        }
-    };
-    let kind = |load: &Load| match load {
-        Load::Put => Kind::Put,
-        Load::Get => Kind::Get,
-    };
-    let plan = compare::Plan {
-        kinds: loads.iter().map(kind).collect(),
-        clients: clients.into_iter().map(|clients| clients.clamp(1, 4_096)).collect(),
-        keys: usize::try_from(keys).unwrap_or(1_000),
-        rounds,
-        warmup: Duration::from_secs(warmup),
-        window: Duration::from_secs(seconds),
-        sides,
-    };
-    let measured = compare::run(&plan, |line| eprintln!("{line}")).and_then(|report| {
-        println!("{}", report.markdown());
-        if let Some(path) = &write {
-            report.write(path)?;
-        }
-        Ok(report.errors())
-    });
-    match measured {
-        Ok(0) => ExitCode::SUCCESS,
-        Ok(_) => ExitCode::from(1),
-        Err(error) => {
-            eprintln!("meshkit-bench: {error}");
-            ExitCode::from(3)
+            recover(plan, &parts, &environment)
         }
     }
 }

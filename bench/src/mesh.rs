@@ -86,18 +86,21 @@ impl Mesh {
     /// # Errors
     /// Where that is refused.
     pub async fn limit_peers(&self, peers: usize) -> Result<()> {
+        self.set_limit("limits.peers", peers.max(10_000)).await
+    }
+
+    /// Sets a limit of the mesh's configuration, such as `limits.shards`.
+    pub(crate) async fn set_limit(&self, name: &str, limit: usize) -> Result<()> {
         let value = prost_types::Value {
-            kind: Some(prost_types::value::Kind::StringValue(peers.max(10_000).to_string())),
+            kind: Some(prost_types::value::Kind::StringValue(limit.to_string())),
         };
         let request = PatchConfigRequest {
-            settings: BTreeMap::from([("limits.peers".to_owned(), value)])
-                .into_iter()
-                .collect(),
+            settings: BTreeMap::from([(name.to_owned(), value)]).into_iter().collect(),
             ..Default::default()
         };
         let patched = self.client.patch_config(request).await;
         patched.map(drop).map_err(|error| Error::Call {
-            doing: "making room for the peers".to_owned(),
+            doing: format!("setting {name} to {limit}"),
             error,
         })
     }
@@ -164,6 +167,21 @@ impl Mesh {
             what: "a node to lead".into(),
             seconds: LEADER_WITHIN.as_secs(),
         })
+    }
+
+    /// Returns the endpoints of all nodes.
+    pub(crate) fn endpoints(&self) -> &[Endpoint] {
+        self.client.endpoints()
+    }
+
+    /// Returns the id of the node that serves `endpoint`.
+    pub(crate) fn node_at(&self, endpoint: &Endpoint) -> Result<u64> {
+        for node in self.processes.ids() {
+            if self.endpoint(node)? == *endpoint {
+                return Ok(node);
+            }
+        }
+        Err(Error::Worthless(format!("cannot find a node at {endpoint}")))
     }
 
     /// A node's own endpoint.

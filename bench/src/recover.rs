@@ -151,7 +151,7 @@ fn replay(runtime: &Runtime, plan: Plan, environment: &[(String, String)]) -> Re
 }
 
 /// Kills a node, starts it again, and waits until it has caught up with what there was before.
-fn come_back(runtime: &Runtime, mesh: &mut Mesh, node: u64, wipe: bool) -> Result<Duration> {
+pub(crate) fn come_back(runtime: &Runtime, mesh: &mut Mesh, node: u64, wipe: bool) -> Result<Duration> {
     let data = PathBuf::from(&mesh.processes().node(node)?.data);
     let leader = runtime.block_on(mesh.leader())?.1;
     let there = runtime.block_on(mesh.revision(&leader, Duration::from_secs(5)))?;
@@ -201,7 +201,7 @@ fn rebuild(runtime: &Runtime, mesh: &mut Mesh, node: u64, plan: Plan) -> Result<
     })
 }
 
-async fn follower(mesh: &Mesh) -> Result<u64> {
+pub(crate) async fn follower(mesh: &Mesh) -> Result<u64> {
     let (_, leader) = mesh.leader().await?;
     let leader = leader.to_string();
     let mut nodes = mesh

@@ -5,6 +5,7 @@ use std::{fmt::Write as _, path::Path, time::Duration};
 use crate::{
     Error, Result,
     load::{Kind, Sample},
+    ratios::{self, Figure, Metric},
 };
 
 /// Between these lines a document holds the last measurement; whatever else it says is its author's.
@@ -35,6 +36,31 @@ pub struct Row {
     pub mesh: Vec<Sample>,
 }
 
+/// Repeated timings of one event on both sides. A side that was not measured is empty.
+#[derive(Debug, Clone, Default)]
+pub struct Times {
+    /// etcd's timings.
+    pub etcd: Vec<Duration>,
+    /// The mesh's timings.
+    pub mesh: Vec<Duration>,
+}
+
+impl Times {
+    fn count(&self) -> usize {
+        self.etcd.len().max(self.mesh.len())
+    }
+
+    fn figure(&self, name: &str, metric: Metric) -> Option<Figure> {
+        let median_ms = |times: &[Duration]| median(times.iter().map(|time| time.as_secs_f64() * 1e3));
+        (self.count() > 0).then(|| Figure {
+            name: name.to_owned(),
+            metric,
+            etcd: median_ms(&self.etcd),
+            mesh: median_ms(&self.mesh),
+        })
+    }
+}
+
 /// A whole run.
 #[derive(Debug, Clone)]
 pub struct Report {
@@ -50,6 +76,12 @@ pub struct Report {
     pub window: Duration,
     /// What was measured.
     pub rows: Vec<Row>,
+    /// The cargo profile of the measured programs.
+    pub profile: String,
+    /// Times from killing the leader to the first acknowledged write.
+    pub failover: Times,
+    /// Wall times of a command-line read.
+    pub cli: Times,
 }
 
 impl Report {
@@ -62,14 +94,26 @@ impl Report {
             .sum()
     }
 
-    /// The tables, one per kind of load, with what they mean.
+    /// Returns the figures that are compared from run to run.
+    pub fn figures(&self) -> Vec<Figure> {
+        let mut figures: Vec<Figure> = self.rows.iter().flat_map(Row::figures).collect();
+        figures.extend(
+            self.failover
+                .figure("leader killed → first acknowledged write", Metric::Failover),
+        );
+        figures.extend(self.cli.figure("`mesh peers get`, whole process", Metric::Process));
+        figures
+    }
+
+    /// Returns the table of ratios, followed by one table per kind of load.
     pub fn markdown(&self) -> String {
         let mut text = String::new();
         let etcd = self.machine.etcd.as_deref().unwrap_or("absent");
         let _ = writeln!(
             text,
-            "etcd {etcd}; {} cores for six servers and the clients; {:.0} appends of 4 KiB with fdatasync per second; \
+            "MeshKit built with the `{}` profile; etcd {etcd}; {} cores for six servers and the clients; {:.0} appends of 4 KiB with fdatasync per second; \
              {} keys; medians of {} rounds of {} s each, after {} s that do not count; {} calls failed.",
+            self.profile,
             self.machine.cores,
             self.machine.syncs_per_second,
             self.keys,
@@ -78,6 +122,18 @@ impl Report {
             self.warmup.as_secs(),
             self.errors(),
         );
+        if self.failover.count() > 0 {
+            let _ = writeln!(text, "Failover is the median of {} kills.", self.failover.count());
+        }
+        if self.cli.count() > 0 {
+            let runs = self.cli.count();
+            let _ = writeln!(
+                text,
+                "Process time is the median of {runs} runs, beside `etcdctl get` if installed."
+            );
+        }
+        text.push('\n');
+        text.push_str(&ratios::markdown(&self.figures()));
         for (kind, title) in [
             (
                 Kind::Put,
@@ -122,6 +178,29 @@ fn placed(document: &str, tables: &str) -> Option<String> {
 }
 
 impl Row {
+    fn figures(&self) -> Vec<Figure> {
+        let clients = match self.clients {
+            1 => "1 client".to_owned(),
+            count => format!("{count} clients"),
+        };
+        let figure = |work: &str, metric: Metric, value: fn(&Sample) -> f64| Figure {
+            name: format!("{work}, {clients}"),
+            metric,
+            etcd: median(self.etcd.iter().map(value)),
+            mesh: median(self.mesh.iter().map(value)),
+        };
+        match (self.kind, self.clients) {
+            (Kind::Put, 1) => vec![figure("median write latency", Metric::Latency, |sample| {
+                sample.p50_us as f64 / 1e3
+            })],
+            (Kind::Put, _) => vec![
+                figure("CPU per write", Metric::Cpu, |sample| sample.cpu_us),
+                figure("writes/s", Metric::Rate, |sample| sample.per_second),
+            ],
+            (Kind::Get, _) => vec![figure("linearizable reads/s", Metric::Rate, |sample| sample.per_second)],
+        }
+    }
+
     fn markdown(&self) -> String {
         let each: Vec<String> = self
             .etcd
@@ -213,6 +292,15 @@ mod tests {
             warmup: Duration::from_secs(1),
             window: Duration::from_secs(2),
             rows: vec![row],
+            profile: "dist".to_owned(),
+            failover: Times {
+                etcd: [1_000, 1_900, 1_200].map(Duration::from_millis).to_vec(),
+                mesh: [600, 500, 900].map(Duration::from_millis).to_vec(),
+            },
+            cli: Times {
+                etcd: Vec::new(),
+                mesh: vec![Duration::from_millis(12)],
+            },
         }
     }
 
@@ -220,6 +308,20 @@ mod tests {
     fn a_row_shows_medians_and_every_rounds_ratio() {
         let expected = "| 64 | 200 | 300 | **1.50** | 1.50, 1.00, 2.50 | 1.50 / 9.00 | 1.50 / 9.00 | 80 | 80 | 3 | 3 |";
         assert!(report().markdown().contains(expected), "{}", report().markdown());
+    }
+
+    #[test]
+    fn table_names_profile_and_shows_ratios_beside_figures() {
+        let text = report().markdown();
+        for expected in [
+            "the `dist` profile",
+            "| CPU per write, 64 clients | 80 µs | 80 µs | **1.00** | lower |",
+            "| writes/s, 64 clients | 200 | 300 | **1.50** | higher |",
+            "first acknowledged write | 1200 ms | 600 ms | **0.50** | lower |",
+            "whole process | – | 12.0 ms | – | lower |",
+        ] {
+            assert!(text.contains(expected), "{expected} is missing from {text}");
+        }
     }
 
     #[test]

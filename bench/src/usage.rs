@@ -7,9 +7,20 @@ use std::{
     time::{Duration, Instant},
 };
 
+use node_harness::Programs;
 pub use node_harness::Usage;
 
 use crate::{Error, Result};
+
+/// Returns the cargo profile of the measured programs: the name of their folder, such as `dist`.
+///
+/// # Errors
+/// The programs are missing.
+pub fn profile() -> Result<String> {
+    let program = Programs::find()?.path("meshkit-node");
+    let folder = program.parent().and_then(Path::file_name);
+    Ok(folder.map_or_else(|| "unknown".to_owned(), |name| name.to_string_lossy().into_owned()))
+}
 
 /// How often in a second 4 KiB can be appended to a file in `directory` and synced.
 ///

@@ -1,0 +1,70 @@
+//! Measures the wall time of `mesh peers get` and of `etcdctl get`, from process start to exit.
+
+use std::{
+    process::Command,
+    time::{Duration, Instant},
+};
+
+use crate::{
+    Error, Result, etcd,
+    mesh::{self, Mesh},
+    table::Times,
+};
+
+/// Runs each side's command `runs` times, in turns. Leaves etcd out if `etcdctl` is not installed.
+pub(super) fn measure(mesh: Option<&Mesh>, etcd: Option<&etcd::Cluster>, runs: u32) -> Result<Times> {
+    let mut mesh_get = mesh.map(mesh_command);
+    let mut etcd_get = etcd.filter(|_| has_etcdctl()).map(etcdctl_command);
+    let mut times = Times::default();
+    for _ in 0..runs {
+        if let Some(command) = &mut mesh_get {
+            times.mesh.push(time(command)?);
+        }
+        if let Some(command) = &mut etcd_get {
+            times.etcd.push(time(command)?);
+        }
+    }
+    Ok(times)
+}
+
+fn mesh_command(mesh: &Mesh) -> Command {
+    let processes = mesh.processes();
+    let mut command = processes.programs().command("mesh");
+    command
+        .args(["peers", "get"])
+        .arg(mesh::id(0))
+        .env("MESH_CONTEXT", processes.context("read"))
+        .current_dir(processes.scratch());
+    command
+}
+
+fn has_etcdctl() -> bool {
+    Command::new("etcdctl").arg("--help").output().is_ok()
+}
+
+fn etcdctl_command(cluster: &etcd::Cluster) -> Command {
+    let endpoints: Vec<String> = cluster.endpoints().iter().map(ToString::to_string).collect();
+    let mut command = Command::new("etcdctl");
+    command
+        .env("ETCDCTL_API", "3")
+        .arg("--endpoints")
+        .arg(endpoints.join(","))
+        .arg("--cacert")
+        .arg(cluster.ca_file())
+        .arg("get")
+        .arg(String::from_utf8_lossy(&etcd::name(0)).into_owned());
+    command
+}
+
+/// Runs a command to its end. The harness's runner polls every 10 ms, which is too coarse here.
+fn time(command: &mut Command) -> Result<Duration> {
+    let start = Instant::now();
+    let output = command.output();
+    let elapsed = start.elapsed();
+    let reason = match output {
+        Ok(output) if output.status.success() => return Ok(elapsed),
+        Ok(output) => format!("{}: {}", output.status, String::from_utf8_lossy(&output.stderr)),
+        Err(error) => error.to_string(),
+    };
+    Err(Error::Worthless(format!("cannot time {command:?}: {reason}")))
+}
