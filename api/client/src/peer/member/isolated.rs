@@ -22,8 +22,10 @@ use crate::{
     shards::Token,
 };
 
-/// Calls that run on threads at once. Preparations take at most half of them.
-const THREADS_MAX: usize = 128;
+/// Concurrent calls per [`ThreadBudget`] that have not timed out. Further calls wait.
+const CALLS_MAX: usize = 64;
+/// Threads per [`ThreadBudget`], including those of hung calls. Further calls fail at once.
+const THREADS_MAX: usize = 2 * CALLS_MAX;
 
 /// Runs a function that may block.
 pub(in crate::peer) type Spawn = fn(Box<dyn FnOnce() + Send>) -> io::Result<()>;
@@ -44,12 +46,33 @@ enum Fault {
     NoThread(io::Error),
 }
 
+/// Limits the threads of one group of [`Duty`] methods.
+#[derive(Clone)]
+struct ThreadBudget {
+    /// The caller holds a permit until the method returns or times out.
+    calls: Arc<Semaphore>,
+    /// The thread holds a permit until the method returns.
+    threads: Arc<Semaphore>,
+}
+
+impl ThreadBudget {
+    fn new() -> Self {
+        Self {
+            calls: Arc::new(Semaphore::new(CALLS_MAX)),
+            threads: Arc::new(Semaphore::new(THREADS_MAX)),
+        }
+    }
+}
+
 #[derive(Clone)]
 pub(super) struct Isolated {
     duty: Arc<dyn Duty>,
     timeout: Duration,
     spawn: Spawn,
-    threads: Arc<Semaphore>,
+    /// The budget of `prepare` and `abandon`. The member outlives their hung calls.
+    preparation: ThreadBudget,
+    /// The budget of `start` and `stop`, which hung preparations must not starve.
+    ownership: ThreadBudget,
     /// Resolves at the end of each shard's latest call: to true if a `start` or `stop` hangs.
     latest_calls: Arc<Mutex<HashMap<ShardKey, oneshot::Receiver<bool>>>>,
     /// The first fault that ends the member.
@@ -67,15 +90,17 @@ impl Isolated {
             duty,
             timeout,
             spawn,
-            threads: Arc::new(Semaphore::new(THREADS_MAX)),
+            preparation: ThreadBudget::new(),
+            ownership: ThreadBudget::new(),
             latest_calls: Arc::default(),
             failure,
         }
     }
 
-    /// Calls [`Duty::failed`].
+    /// Calls [`Duty::failed`]. It has its own budget, because hung calls may have exhausted the others.
     pub(super) async fn report_failure(&self, error: Error) {
-        if let Err(fault) = self.call_blocking(move |duty| duty.failed(&error)).await {
+        let budget = ThreadBudget::new();
+        if let Err(fault) = self.call_blocking(&budget, move |duty| duty.failed(&error)).await {
             tracing::error!(%fault, "`Duty::failed` did not complete");
         }
     }
@@ -94,29 +119,42 @@ impl Isolated {
     }
 
     /// Runs `begin` on a thread, and then awaits the future that it returns. One deadline covers both.
-    async fn call<F>(&self, begin: impl FnOnce(&dyn Duty) -> F + Send + 'static) -> Result<F::Output, Fault>
+    async fn call<F>(
+        &self,
+        budget: &ThreadBudget,
+        begin: impl FnOnce(&dyn Duty) -> F + Send + 'static,
+    ) -> Result<F::Output, Fault>
     where
         F: Future + Send + 'static,
     {
-        let permit = self.threads.acquire().await;
+        let call_permit = budget.calls.acquire().await;
+        let Ok(thread_permit) = Arc::clone(&budget.threads).try_acquire_owned() else {
+            return Err(Fault::NoThread(io::Error::other("too many earlier calls hang")));
+        };
         let (duty, runtime) = (Arc::clone(&self.duty), Handle::current());
         let (sender, receiver) = oneshot::channel();
         let thread = move || {
             let _runtime = runtime.enter();
-            sender.send(begin(&*duty)).ok();
+            let future = begin(&*duty);
+            drop(thread_permit);
+            sender.send(future).ok();
         };
         (self.spawn)(Box::new(thread)).map_err(Fault::NoThread)?;
         let result = async {
             let future = receiver.await.map_err(|_| Fault::Panic)?;
-            drop(permit);
+            drop(call_permit);
             AssertUnwindSafe(future).catch_unwind().await.map_err(|_| Fault::Panic)
         };
         let result = tokio::time::timeout(self.timeout, result).await;
         result.unwrap_or(Err(Fault::Timeout(self.timeout)))
     }
 
-    async fn call_blocking(&self, call: impl FnOnce(&dyn Duty) + Send + 'static) -> Result<(), Fault> {
-        self.call(|duty| {
+    async fn call_blocking(
+        &self,
+        budget: &ThreadBudget,
+        call: impl FnOnce(&dyn Duty) + Send + 'static,
+    ) -> Result<(), Fault> {
+        self.call(budget, |duty| {
             call(duty);
             ready(())
         })
@@ -140,7 +178,9 @@ impl Callbacks for Isolated {
         let (this, shard, (previous, end)) = (self.clone(), shard.clone(), self.enqueue(shard));
         Box::pin(async move {
             previous.await;
-            let result = this.call(move |duty| duty.prepare_from(&shard, owner.as_ref())).await;
+            let result = this
+                .call(&this.preparation, move |duty| duty.prepare_from(&shard, owner.as_ref()))
+                .await;
             drop(end);
             result.unwrap_or_else(|fault| Err(format!("`Duty::prepare` {fault}")))
         })
@@ -151,7 +191,10 @@ impl Callbacks for Isolated {
         tokio::spawn(async move {
             previous.await;
             let key = shard.clone();
-            if let Err(fault) = this.call_blocking(move |duty| duty.abandon(&key)).await {
+            if let Err(fault) = this
+                .call_blocking(&this.preparation, move |duty| duty.abandon(&key))
+                .await
+            {
                 tracing::error!(%shard, %fault, "`Duty::abandon` did not complete");
             }
             drop(end);
@@ -168,7 +211,9 @@ impl Callbacks for Isolated {
                 return;
             }
             let key = shard.clone();
-            let result = this.call_blocking(move |duty| duty.start(&key, token)).await;
+            let result = this
+                .call_blocking(&this.ownership, move |duty| duty.start(&key, token))
+                .await;
             match &result {
                 Ok(()) => serving.mark_started(&shard),
                 Err(fault) => this.end_member("start", &shard, fault),
@@ -186,7 +231,9 @@ impl Callbacks for Isolated {
                 return false;
             }
             let key = shard.clone();
-            let result = this.call(move |duty| duty.stop(&key, token, why)).await;
+            let result = this
+                .call(&this.ownership, move |duty| duty.stop(&key, token, why))
+                .await;
             // The shard could neither move nor start again beside a hung call.
             if let Err(fault @ (Fault::Timeout(_) | Fault::NoThread(_))) = &result {
                 this.end_member("stop", &shard, fault);
@@ -194,5 +241,105 @@ impl Callbacks for Isolated {
             end.send(matches!(result, Err(Fault::Timeout(_)))).ok();
             result.is_ok()
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{
+        OnceLock,
+        atomic::{AtomicUsize, Ordering},
+    };
+
+    use tokio::time::Instant;
+
+    use super::*;
+
+    /// A duty whose `prepare` and `abandon` block until the gate is set.
+    #[derive(Default)]
+    struct GatedDuty {
+        gate: OnceLock<()>,
+        calls: AtomicUsize,
+    }
+
+    impl GatedDuty {
+        fn block(&self) {
+            self.calls.fetch_add(1, Ordering::SeqCst);
+            self.gate.wait();
+        }
+    }
+
+    impl Duty for GatedDuty {
+        fn prepare(&self, _: &ShardKey) -> BoxFuture<'static, Result<(), String>> {
+            self.block();
+            Box::pin(async { Ok(()) })
+        }
+
+        fn abandon(&self, _: &ShardKey) {
+            self.block();
+        }
+
+        fn start(&self, _: &ShardKey, _: Token) {}
+
+        fn stop(&self, _: &ShardKey, _: Token, _: Why) -> BoxFuture<'static, ()> {
+            Box::pin(async {})
+        }
+    }
+
+    fn isolated_duty() -> (Arc<GatedDuty>, Isolated) {
+        let duty = Arc::new(GatedDuty::default());
+        let failure = watch::Sender::new(None);
+        let isolated = Isolated::new(duty.clone(), Duration::from_secs(60), spawn_thread, failure);
+        (duty, isolated)
+    }
+
+    fn key(shard: u32) -> ShardKey {
+        let namespace = "demo".into();
+        ShardKey { namespace, shard }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn hung_preparations_use_bounded_threads_and_do_not_starve_start_or_stop() {
+        let ((duty, isolated), shard) = (isolated_duty(), key(0));
+        for _ in 0..THREADS_MAX / 2 {
+            isolated.abandon(&shard);
+            let refusal = isolated.prepare(&shard, None).await.unwrap_err();
+            assert!(refusal.contains("did not finish"), "{refusal}");
+        }
+        let began = Instant::now();
+        isolated.abandon(&shard);
+        let refusal = isolated.prepare(&shard, None).await.unwrap_err();
+        assert_eq!(refusal, "`Duty::prepare` got no thread: too many earlier calls hang");
+        assert_eq!(began.elapsed(), Duration::ZERO);
+
+        // Paused time would skip to the deadline before a thread could return.
+        tokio::time::resume();
+        isolated.start(&shard, Token::default(), &Serving::default());
+        assert!(isolated.stop(&shard, Token::default(), Why::Leaving).await);
+        assert!(isolated.failure.borrow().is_none());
+
+        duty.gate.set(()).unwrap();
+        let all_threads = isolated.preparation.threads.acquire_many(THREADS_MAX as u32);
+        drop(all_threads.await.unwrap());
+        assert_eq!(duty.calls.load(Ordering::SeqCst), THREADS_MAX);
+        assert_eq!(isolated.prepare(&shard, None).await, Ok(()));
+    }
+
+    #[tokio::test]
+    async fn burst_of_abandons_waits_for_threads_and_loses_no_call() {
+        let (duty, isolated) = isolated_duty();
+        let shards: Vec<ShardKey> = (0..2 * THREADS_MAX as u32).map(key).collect();
+        for shard in &shards {
+            isolated.abandon(shard);
+        }
+        while duty.calls.load(Ordering::SeqCst) < CALLS_MAX {
+            tokio::task::yield_now().await;
+        }
+        duty.gate.set(()).unwrap();
+        for shard in &shards {
+            // Each `stop` waits for its shard's `abandon`.
+            assert!(isolated.stop(shard, Token::default(), Why::Leaving).await);
+        }
+        assert_eq!(duty.calls.load(Ordering::SeqCst), shards.len());
     }
 }
