@@ -1,4 +1,4 @@
-//! Takes out of a text what looks like a credential: private keys, tokens, and what stands behind `Bearer`.
+//! Removes credentials from a text: private keys, JSON Web Tokens, peer secrets and bearer tokens.
 //!
 //! Nothing in a bundle should hold one. People put them where they do not belong all the same: into a reason, a label, a
 //! note.
@@ -12,6 +12,8 @@ pub const REMOVED: &str = "[removed: looks like a credential]";
 const BEARER_BYTES_MIN: usize = 16;
 /// Shorter ones are no token: a header and a signature alone are longer.
 const TOKEN_BYTES_MIN: usize = 40;
+/// The length of a peer secret's key: 32 bytes in base64url.
+const PEER_KEY_BYTES: usize = 43;
 
 /// The text without what looks like a credential, and how many were taken out.
 pub fn scrub(text: &str) -> (Cow<'_, str>, usize) {
@@ -33,7 +35,10 @@ pub fn scrub(text: &str) -> (Cow<'_, str>, usize) {
 
 /// Where the first one begins, and how long it is.
 fn find(text: &str) -> Option<(usize, usize)> {
-    [key(text), token(text), bearer(text)].into_iter().flatten().min()
+    [key(text), token(text), peer_secret(text), bearer(text)]
+        .into_iter()
+        .flatten()
+        .min()
 }
 
 /// A private key in PEM, to its end or to the end of the text where it has none.
@@ -68,6 +73,20 @@ fn token(text: &str) -> Option<(usize, usize)> {
         let token = text[at..at + length].trim_end_matches('.');
         if token.len() >= TOKEN_BYTES_MIN && token.matches('.').count() == 2 {
             return Some((at, token.len()));
+        }
+        from = at + length;
+    }
+}
+
+/// Finds a peer secret: `mkp_<peer id>.<key>`. The peer id may contain dots.
+fn peer_secret(text: &str) -> Option<(usize, usize)> {
+    let mut from = 0;
+    loop {
+        let at = from + text[from..].find("mkp_")?;
+        let length = text[at..].bytes().take_while(|byte| is_token(*byte)).count();
+        let secret = text[at..at + length].trim_end_matches('.');
+        if secret.split('.').skip(1).any(|part| part.len() >= PEER_KEY_BYTES) {
+            return Some((at, secret.len()));
         }
         from = at + length;
     }
@@ -112,6 +131,14 @@ mod tests {
         assert_eq!(scrub(&text), (expected.into(), 3));
         let header = scrub("authorization: Bearer abcdef0123456789== x");
         assert_eq!(header.0, format!("authorization: Bearer {REMOVED} x"));
+    }
+
+    #[test]
+    fn peer_secrets_are_removed_and_similar_names_are_kept() {
+        let secret = format!("mkp_orders-10.0.0.7-8443.{}-_9", "aB".repeat(20));
+        let text = format!("mkp_notes.txt has {secret}. Bearer {secret} \"{secret}\" mkp_");
+        let expected = format!("mkp_notes.txt has {REMOVED}. Bearer {REMOVED} \"{REMOVED}\" mkp_");
+        assert_eq!(scrub(&text), (expected.into(), 3));
     }
 
     #[test]

@@ -19,12 +19,30 @@ pub(super) fn resolve(given: &Path, origin: &Origin, environment: &Environment) 
     let Some(text) = given.to_str().map(str::trim).filter(|_| !exact.exists()) else {
         return Ok(exact);
     };
-    // Every JWT begins with `{"` in base64.
-    if text.contains('\n') || text.contains("-----BEGIN") || api_input::secret::token(text).starts_with("eyJ") {
+    let token = api_input::secret::token(text);
+    // Every JWT begins with `{"` in base64, and every peer secret with `mkp_`.
+    let is_token = token.starts_with("eyJ") || token.starts_with("mkp_");
+    if text.contains('\n') || text.contains("-----BEGIN") || is_token {
         return Err(Error::invalid(
             format!("expected a path, but found the content of a file ({origin})"),
             "save it in a file and give that file's path; a token can also go in MESH_TOKEN",
         ));
     }
     Ok(api_input::path::resolve_with_home(folder, text, home))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn token_or_peer_secret_in_place_of_a_path_is_refused_and_not_shown() {
+        for given in ["eyJa.hidden.c", "mkp_p1.hidden", " Bearer mkp_p1.hidden"] {
+            let origin = Origin::Flag("--token-file");
+            let error = resolve(Path::new(given), &origin, &Environment::default()).unwrap_err();
+            assert_eq!(error.code(), "invalid_argument");
+            assert!(error.detail().contains("found the content of a file"), "{error}");
+            assert!(!format!("{error} {error:?}").contains("hidden"), "{error}");
+        }
+    }
 }
