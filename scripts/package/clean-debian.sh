@@ -44,7 +44,8 @@ inside <<'END'
 useradd --shell /bin/bash user
 chown -R user: /home/user
 echo 'user ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/user
-apt-get update -qq
+# Remove the package lists of debootstrap: a new machine may have none.
+find /var/lib/apt/lists -type f -delete
 su --login user --command 'bash quick-start.sh README.md'
 END
 
