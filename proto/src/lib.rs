@@ -28,6 +28,11 @@ pub mod v1 {
     tonic::include_proto!("meshkit.v1");
 }
 
+impl v1::Failover {
+    /// The value of `step` before the active cluster freezes.
+    pub const STEP_PREFLIGHT: &'static str = "preflight";
+}
+
 /// The encoded `FileDescriptorSet` of the contract, with comments and with the `google.api.http`,
 /// `meshkit.v1.scope`, `meshkit.v1.action` and `meshkit.v1.mutation` options of every method.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));

@@ -19,7 +19,8 @@ pub(super) async fn carry(
     let status = tokio::time::timeout(STATUS_TIMEOUT, client.get_replication(GetReplicationRequest {})).await;
     let running = status.ok().and_then(|status| status.ok()?.message.failover);
     // A cluster that lacks the hand-over still reports the step `frozen`.
-    let Some(failover) = running.filter(|failover| failover.step != "preflight" && is_meant(failover)) else {
+    let Some(failover) = running.filter(|failover| failover.step != Failover::STEP_PREFLIGHT && is_meant(failover))
+    else {
         return Ok(None);
     };
     let hand_over = match client
