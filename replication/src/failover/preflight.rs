@@ -368,3 +368,82 @@ fn note_consequences(assessment: &mut Assessment, mesh: &MeshState) {
         ));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use statemachine::{Epoch, Position, Revision, Term};
+
+    use super::*;
+    use crate::ballot::Claim;
+    use crate::wire::fencing::{ClusterReport, Health};
+
+    const STATE_BYTES: u64 = 2 << 20;
+
+    /// Returns the refusal for a successor that is ready except for `fault`. The mesh is at feature level 1.
+    fn refusal(fault: impl FnOnce(&mut Readiness)) -> Option<String> {
+        let (state, to) = (State::default(), "b".parse::<ClusterId>().unwrap());
+        let cluster = ClusterReport {
+            claim: Claim {
+                cluster: to.clone(),
+                term: Term::default(),
+                version: (Term::default(), Revision::default()),
+            },
+            role: Role::Passive,
+            position: Position::default(),
+            serving: false,
+            recovered: false,
+            roster: Vec::new(),
+            endpoints: Vec::new(),
+            level: 1,
+            health: Health {
+                voters: 1,
+                responding: 1,
+                alarms: 0,
+            },
+        };
+        let mut readiness = Readiness {
+            cluster,
+            vote: Epoch(0),
+            free_bytes: Some(2 * STATE_BYTES),
+            wall_ms: 0,
+            certificate: None,
+            call_back: Ok(()),
+            credential: None,
+        };
+        fault(&mut readiness);
+        let mut assessment = Assessment::new(&to, &state.mesh);
+        check_state(&mut assessment, &state, &readiness);
+        check_machines(&mut assessment, &readiness, 0..=0, Some(STATE_BYTES));
+        assessment.refusal.as_ref().map(Rejection::detail)
+    }
+
+    fn expected(rule: &Rule, figures: &str) -> String {
+        format!("cluster `b` fails the check \"{}\": {figures}", rule.name)
+    }
+
+    #[test]
+    fn successor_exactly_at_the_disk_and_level_limits_is_ready() {
+        assert_eq!(refusal(|_| {}), None);
+    }
+
+    #[test]
+    fn successor_with_less_free_disk_than_twice_the_state_is_refused() {
+        let detail = refusal(|readiness| readiness.free_bytes = Some(2 * STATE_BYTES - 1));
+        assert_eq!(detail, Some(expected(&DISK, "found 3 MiB, needs 4 MiB")));
+    }
+
+    #[test]
+    fn successor_below_the_feature_level_is_refused() {
+        let detail = refusal(|readiness| readiness.cluster.level = 0);
+        assert_eq!(detail, Some(expected(&LEVEL, "found 0, needs 1")));
+    }
+
+    #[test]
+    fn successor_that_cannot_call_the_active_cluster_is_refused() {
+        let detail = refusal(|readiness| readiness.call_back = Err("no route".to_owned()));
+        assert_eq!(
+            detail,
+            Some(expected(&CALL_BACK, "found an error (no route), needs success"))
+        );
+    }
+}

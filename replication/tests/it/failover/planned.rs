@@ -1,5 +1,6 @@
 use meshkit_replication::failover::{Assessment, TakeOver};
 use meshkit_replication::fencing::{PeerReach, Validity};
+use proto::v1::Failover;
 use statemachine::record::{Operation, OperationState};
 use statemachine::{BeginFailover, Epoch, FailoverCause, OperationId, Rejection, Role, Term};
 use tokio::time::{Instant, sleep};
@@ -80,7 +81,7 @@ async fn failovers_follow_each_other_with_short_pauses_and_no_loss() {
 #[tokio::test(start_paused = true)]
 async fn next_leader_of_either_cluster_resumes_the_failover() {
     for (victim, step) in [
-        ("a", "preflight"),
+        ("a", Failover::STEP_PREFLIGHT),
         ("a", "frozen"),
         ("a", "handed_over"),
         ("b", "frozen"),
@@ -255,6 +256,22 @@ async fn preflight_names_the_failed_rule_and_the_measured_value() {
     sleep(secs(3)).await;
     refused(&world, "valid", "ms of silence").await;
     refused(&World::pair(1, 1).await, "valid", "the wall clocks agree").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn preflight_is_refused_while_a_third_cluster_is_being_seeded() {
+    let world = World::manual(1, &["b", "c"]).await;
+    world.preflight("a", Some("b"), "valid").await.unwrap();
+    world.leader("c").replication.reseed(soon()).await.unwrap().unwrap();
+    let is_seeding = || world.row("a", "c").link == "seeding";
+    world.until(10, "the start of the seeding", is_seeding).await;
+    // The first piece is still in flight, so the seeding stalls until its session times out.
+    world.isolate("c");
+    assert_refused(
+        world.preflight("a", Some("b"), "valid").await,
+        "cluster_not_ready",
+        "\"no cluster is being seeded\": found 1, needs 0",
+    );
 }
 
 #[tokio::test(start_paused = true)]
