@@ -1,7 +1,7 @@
 //! Rolling restart and growth of a fleet of real peer processes (`api/client/examples/peer.rs`).
 //!
 //! `MESHKIT_TEST_PAUSE=10s` keeps each stopped peer away for that long. With `--nocapture` the test prints the longest time that
-//! a shard was unserved.
+//! a shard was unserved. It also prints the time until the sixth peer was within 10 % of the mean.
 
 use std::{
     collections::BTreeMap,
@@ -205,7 +205,10 @@ fn rolling_restart_hands_every_shard_over_and_a_sixth_peer_is_filled() {
     let started = Instant::now();
     fleet.add("p6");
     fleet.wait_filled("p6");
-    eprintln!("p6: filled in {:.1?}", started.elapsed());
+    eprintln!(
+        "p6: within 10 % of the mean in {:.1?} (target: at most 30s)",
+        started.elapsed()
+    );
     fleet.wait_served();
     // The logs are consistent with each other only after all processes have ended.
     fleet.stop(&peers);
