@@ -18,6 +18,7 @@ for i in "${!files[@]}"; do
     [[ rocksdb/${files[i]} == "$source" ]] || continue
     includes=''
     ((i % group)) || includes=$(printf '#include "%s"\n' "${files[@]:i:group}")
-    exec "$compiler" "${@:1:$#-1}" -w -x c++ - <<<"$includes"
+    "$compiler" "${@:1:$#-1}" -w -x c++ - <<<"$includes"
+    exit
 done
 exec "$compiler" "$@"
