@@ -3,6 +3,7 @@
 pub(crate) mod campaign;
 pub mod checkup;
 pub(crate) mod client;
+mod commit_notices;
 pub mod config;
 pub(crate) mod contacts;
 pub(crate) mod lead;

@@ -149,6 +149,14 @@ impl Batch {
         Self::default()
     }
 
+    /// Creates an empty batch with room for a number of changes.
+    pub fn with_capacity(changes: usize) -> Self {
+        Self {
+            changes: Vec::with_capacity(changes),
+            bytes: 0,
+        }
+    }
+
     /// Sets `key` to `value`.
     pub fn put(&mut self, table: Table, key: impl Into<Vec<u8>>, value: impl Into<Bytes>) {
         let (key, value) = (key.into(), value.into());
@@ -222,6 +230,13 @@ pub enum Visit {
 pub trait Engine: Send + Sync + 'static {
     /// Applies a batch.
     fn write(&self, batch: Batch, durability: Durability) -> Result<(), EngineError>;
+
+    /// Applies a batch as [`Durability::Unlogged`] if that needs no wait for the disk. Otherwise changes nothing and returns
+    /// false. This is the only call that an async worker thread may make.
+    fn try_write(&self, batch: Batch) -> Result<bool, EngineError> {
+        let _ = batch;
+        Ok(false)
+    }
 
     /// Removes all keys in `from..to`, durable no later than the next synced write or flush.
     fn delete_range(&self, table: Table, from: &[u8], to: &[u8]) -> Result<(), EngineError>;

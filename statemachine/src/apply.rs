@@ -15,7 +15,7 @@ use crate::{
     command::Command,
     idempotency::Verdict,
     record::{Kind, Meta},
-    rows::RowChange,
+    rows::{ROWS_USUAL, RowChange},
     seed,
     staging::{self, Staged},
 };
@@ -69,7 +69,7 @@ impl Answer {
 
 /// Applies one entry.
 pub fn apply(state: &mut State, entry: &Entry) -> Applied {
-    let mut rows = Vec::new();
+    let mut rows = Vec::with_capacity(ROWS_USUAL);
     let answer = match entry {
         Entry::Command(proposal) => commit_command(state, proposal, &mut rows),
         Entry::Replicated(one) => replicate::repeat(state, &one.unit, one.chain, FEATURE_LEVEL, &mut rows),
@@ -164,7 +164,7 @@ fn build_unit(state: &State, proposal: &Proposal, run: Run<'_>) -> Result<(Unit,
         .unwrap_or_else(Outcome::Rejected);
     let target = handler
         .target()
-        .map_or_else(|| handler.subject(), |(kind, id)| format!("{}/{id}", kind.word()));
+        .map_or_else(|| handler.subject(), |(kind, id)| target_of(kind, &id));
     let action = handler.action().to_owned();
     let mut unit = Unit {
         position: taken(mesh, position, &outcome),
@@ -319,6 +319,9 @@ fn check_conditions(view: &View<'_>, handler: &dyn Handler, conditions: &Conditi
             Rejection::RevisionMismatch { given, current }
         })?;
     }
+    if if_match.is_none() && !*if_absent {
+        return Ok(());
+    }
     let Some((kind, id)) = handler.target() else {
         return Ok(());
     };
@@ -399,5 +402,5 @@ fn next_meta(view: &View<'_>, before: Option<&Meta>) -> Meta {
 /// The kind and id that an audit target names: `peer/p1`.
 #[must_use]
 pub fn target_of(kind: Kind, id: &str) -> String {
-    format!("{}/{id}", kind.word())
+    [kind.word(), "/", id].concat()
 }

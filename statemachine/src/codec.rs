@@ -67,7 +67,12 @@ pub fn encode<T: Serialize + ?Sized>(format: Format, value: &T) -> Vec<u8> {
 /// Encodes a value with its frame, so that programs of a feature level and of later ones read it.
 #[must_use]
 pub fn encode_at<T: Serialize + ?Sized>(level: u32, format: Format, value: &T) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(256);
+    // Room for the usual value: growing the buffer costs more than encoding does.
+    let mut bytes = Vec::with_capacity(match format {
+        Format::Unit => 2048,
+        Format::Entry | Format::Record => 768,
+        _ => 256,
+    });
     encode_into(level, format, value, &mut bytes);
     bytes
 }

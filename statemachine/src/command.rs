@@ -258,6 +258,15 @@ table! {
 }
 
 impl Command {
+    /// Returns true if applying the command takes microseconds, however large the mesh is.
+    #[must_use]
+    pub fn is_quick(&self) -> bool {
+        matches!(
+            self,
+            Self::RegisterPeer(_) | Self::PatchPeer(_) | Self::PatchPeerSpec(_)
+        )
+    }
+
     /// Returns true if the command settles which cluster is active. It runs during a freeze and needs no mesh lease.
     #[must_use]
     pub fn is_role_change(&self) -> bool {

@@ -4,6 +4,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Hash, Idempotency, Revision, record::Kind};
 
+/// Rows that a usual command changes: its record, index and history, one new idempotency key and one expired.
+pub const ROWS_USUAL: usize = 5;
+
 /// The tables of a state store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Table {

@@ -135,7 +135,8 @@ impl Recorded {
     /// The history row: chain, digest, unit.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let mut row = Vec::with_capacity(64 + self.bytes.len());
+        // The store appends a checksum of four bytes.
+        let mut row = Vec::with_capacity(64 + self.bytes.len() + 4);
         row.extend_from_slice(&self.chain.0);
         row.extend_from_slice(&self.digest.0);
         row.extend_from_slice(&self.bytes);

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use raft::engine::{Batch, Change, Durability, Engine, EngineError, KeyRange, Row, Store, Table, Visit, journal};
 use rocksdb::checkpoint::Checkpoint;
-use rocksdb::{ColumnFamily, DB, FlushOptions, IteratorMode, Range, ReadOptions, WriteBatch, WriteOptions};
+use rocksdb::{ColumnFamily, DB, ErrorKind, FlushOptions, IteratorMode, Range, ReadOptions, WriteBatch, WriteOptions};
 
 pub use memory::Memory;
 pub use options::Options;
@@ -99,6 +99,19 @@ impl RocksEngine {
             .ok_or_else(|| EngineError::corrupt(self.path.display().to_string(), format!("table {table} is missing")))
     }
 
+    fn encode(&self, batch: &Batch, writes: &mut WriteBatch) -> Result<(), EngineError> {
+        for change in batch.changes() {
+            match change {
+                Change::Put { table, key, value } => writes.put_cf(self.table(*table)?, key, value),
+                Change::Delete { table, key } => writes.delete_cf(self.table(*table)?, key),
+                Change::DeleteRange { table, from, to } => {
+                    writes.delete_range_cf(self.table(*table)?, from, to);
+                }
+            }
+        }
+        Ok(())
+    }
+
     fn failed(&self, doing: &str, error: rocksdb::Error) -> EngineError {
         translate(&format!("{doing} in {}", self.path.display()), error)
     }
@@ -110,6 +123,11 @@ impl RocksEngine {
         options.set_total_order_seek(true);
         options
     }
+}
+
+/// Returns enough bytes for a batch in RocksDB's encoding: a header and mark, and a tag and lengths for each change.
+fn encoded_bytes(batch: &Batch) -> usize {
+    32 + batch.bytes() + 12 * batch.changes().len()
 }
 
 /// Makes a store's directory, if it is not there, so that a power cut cannot take it from the one that it is in.
@@ -126,20 +144,12 @@ fn create(path: &Path) -> io::Result<()> {
 
 impl Engine for RocksEngine {
     fn write(&self, batch: Batch, durability: Durability) -> Result<(), EngineError> {
-        let mut writes = WriteBatch::default();
+        let mut writes = WriteBatch::with_capacity_bytes(encoded_bytes(&batch));
         let mut durable = (durability != Durability::Unlogged).then(|| self.durable.lock());
         if let Some(durable) = &durable {
             writes.put_log_data(journal::mark(**durable));
         }
-        for change in batch.changes() {
-            match change {
-                Change::Put { table, key, value } => writes.put_cf(self.table(*table)?, key, value),
-                Change::Delete { table, key } => writes.delete_cf(self.table(*table)?, key),
-                Change::DeleteRange { table, from, to } => {
-                    writes.delete_range_cf(self.table(*table)?, from, to);
-                }
-            }
-        }
+        self.encode(&batch, &mut writes)?;
         let mut options = WriteOptions::default();
         match durability {
             Durability::Synced => options.set_sync(true),
@@ -153,6 +163,20 @@ impl Engine for RocksEngine {
             **durable = self.db.latest_sequence_number();
         }
         Ok(())
+    }
+
+    fn try_write(&self, batch: Batch) -> Result<bool, EngineError> {
+        let mut writes = WriteBatch::with_capacity_bytes(encoded_bytes(&batch));
+        self.encode(&batch, &mut writes)?;
+        let mut options = WriteOptions::default();
+        options.disable_wal(true);
+        options.set_no_slowdown(true);
+        match self.db.write_opt(writes, &options) {
+            Ok(()) => Ok(true),
+            // A write stall: flushes or compactions are behind.
+            Err(error) if error.kind() == ErrorKind::Incomplete => Ok(false),
+            Err(error) => Err(self.failed("write", error)),
+        }
     }
 
     fn delete_range(&self, table: Table, from: &[u8], to: &[u8]) -> Result<(), EngineError> {

@@ -72,6 +72,8 @@ impl Options {
         options.set_paranoid_checks(true);
         options.set_max_open_files(self.open_files_max);
         options.set_max_background_jobs(2);
+        // Every new file grows a buffer of its own up to this size, in fresh pages.
+        options.set_writable_file_max_buffer_size(128 << 10);
         options.set_log_level(LogLevel::Warn);
         options.set_keep_log_file_num(2);
         options.set_max_log_file_size(4 * MIB);
@@ -127,8 +129,9 @@ impl Options {
     fn family(&self, table: Table, mut blocks: BlockBasedOptions) -> rocksdb::Options {
         blocks.set_format_version(5);
         match table {
-            // Read in ranges by index: filters would only cost memory.
-            Table::Log | Table::History | Table::Index => {}
+            // Read in ranges by index: filters would only cost memory. A default block would hold just four rows of history.
+            Table::Log | Table::History => blocks.set_block_size(16 << 10),
+            Table::Index => {}
             Table::LogMeta | Table::StateMeta | Table::Records | Table::Cluster => {
                 blocks.set_bloom_filter(10.0, false);
             }

@@ -18,8 +18,9 @@ use openraft::raft::{
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use tokio::sync::mpsc;
-use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
+use crate::consensus::commit_notices::Appends;
 use crate::consensus::timing::Timing;
 use crate::net::conn::{Answer, Conn};
 use crate::net::message::{AppendOutcome, Lane, Message, TransferOutcome};
@@ -107,8 +108,10 @@ impl Client {
         let failed = |error| rpc_error(self.node, RPCTypes::AppendEntries, error);
         let conn = self.conn(self.appends, deadline).await.map_err(failed)?;
         let session = SESSIONS.fetch_add(1, Ordering::Relaxed);
-        let mut answers = FuturesUnordered::new();
-        let mut again = interval(self.timing.heartbeat());
+        // The first heartbeat must not wait for a tick: timers round up to a millisecond, and linearizable reads wait for it.
+        let first = send(&conn, request.clone(), session, deadline).await;
+        let mut answers = FuturesUnordered::from_iter([outcome(&conn, self.node, first)]);
+        let mut again = interval_at(Instant::now() + self.timing.heartbeat(), self.timing.heartbeat());
         again.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
@@ -166,10 +169,11 @@ struct Sent {
 }
 
 /// Sends requests as they come, never more than `room` ahead of their answers.
-async fn feed<S>(conn: Arc<Conn>, mut requests: S, session: u64, timing: Arc<Timing>, sent: mpsc::Sender<Sent>)
+async fn feed<S>(conn: Arc<Conn>, requests: S, session: u64, timing: Arc<Timing>, sent: mpsc::Sender<Sent>)
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin,
 {
+    let mut requests = Appends::new(requests);
     while let Some(request) = requests.next().await {
         let Ok(room) = sent.reserve().await else { return };
         let sent = send(&conn, request, session, Instant::now() + timing.answer()).await;

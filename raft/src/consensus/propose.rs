@@ -1,6 +1,7 @@
 //! Proposals: stamped with the leader's clocks, encoded once, bounded in size and number.
 
 mod admit;
+pub(crate) mod group;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -96,6 +97,7 @@ pub(crate) struct Proposer {
     pub limits: Limits,
     pub lead: Arc<Lead>,
     pub timing: Arc<Timing>,
+    queue: group::Queue,
     pub room: Semaphore,
     pub bytes: Semaphore,
     pub lease: Arc<MeshLease>,
@@ -104,8 +106,16 @@ pub(crate) struct Proposer {
 }
 
 impl Proposer {
-    pub(crate) fn new(lead: Arc<Lead>, clock: Arc<dyn Clock>, fatal: FatalLatch, limits: Limits) -> Self {
-        Self {
+    /// Returns the proposer, and the task that must run for its proposals to reach the log.
+    pub(crate) fn new(
+        lead: Arc<Lead>,
+        clock: Arc<dyn Clock>,
+        fatal: FatalLatch,
+        limits: Limits,
+    ) -> (Self, group::Submitter) {
+        let (queue, submitter) = group::channel(lead.raft.clone(), limits.in_flight);
+        let proposer = Self {
+            queue,
             raft: lead.raft.clone(),
             own: lead.own,
             publisher: lead.publisher.clone(),
@@ -118,7 +128,17 @@ impl Proposer {
             fatal,
             limits,
             lead,
-        }
+        };
+        (proposer, submitter)
+    }
+
+    /// Returns how long proposals may wait for the previous group, at the present load and distance.
+    pub(crate) fn linger(&self) -> Option<Duration> {
+        group::linger(self.in_flight(), self.timing.contacts.round_trip())
+    }
+
+    fn in_flight(&self) -> usize {
+        self.limits.in_flight.saturating_sub(self.room.available_permits())
     }
 
     /// The leader's clocks now.
@@ -251,8 +271,7 @@ impl Proposer {
         }
         let size = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
         let (Ok(_room), Ok(_bytes)) = (self.room.try_acquire(), self.bytes.try_acquire_many(size)) else {
-            let free = self.room.available_permits();
-            let queued = self.limits.in_flight.saturating_sub(free);
+            let queued = self.in_flight();
             return Err(Error::Overloaded { queued });
         };
         if deadline <= Instant::now() {
@@ -282,8 +301,8 @@ impl Proposer {
         if self.lead.is_unconfirmed() {
             return Err(Error::unavailable(UNCONFIRMED));
         }
-        match timeout_at(deadline, self.raft.client_write(Command(bytes))).await {
-            Ok(Ok(written)) => match written.data.0 {
+        match timeout_at(deadline, self.queue.write(Command(bytes))).await {
+            Ok(Ok(written)) => match written.response.0 {
                 Some(answer) => Ok(Committed {
                     log_index: written.log_id.index,
                     answer,

@@ -47,6 +47,7 @@ pub(crate) fn open(
         reader,
         queue,
         counters: counters.clone(),
+        mark_due: Arc::default(),
     };
     let writer = LogWriter {
         engine,

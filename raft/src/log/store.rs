@@ -2,16 +2,20 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use parking_lot::Mutex;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::log::reader::LogReader;
 use crate::log::tail::{Tail, next};
 use crate::log::writer::{LogCounters, Operation};
 use crate::types::{LogId, TypeConfig, Vote};
+
+/// The longest that the committed mark waits for an append to carry it.
+const MARK_DELAY: Duration = Duration::from_millis(10);
 
 /// Tells when entries are durable in this node's own log, and how long it is.
 #[derive(Clone)]
@@ -44,11 +48,31 @@ pub struct LogStore {
     pub(crate) reader: LogReader,
     pub(crate) queue: mpsc::Sender<(u64, Operation)>,
     pub(crate) counters: Arc<LogCounters>,
+    /// Notified if the committed mark has changed.
+    pub(crate) mark_due: Arc<Notify>,
 }
 
 impl LogStore {
     pub(crate) fn synced(&self) -> Synced {
         Synced(self.reader.tail.clone())
+    }
+
+    /// Writes the committed marks that no append has carried, until the task is aborted.
+    ///
+    /// Under load this saves a write and a thread wake-up for every commit. No acknowledgement depends on the mark: it is
+    /// never synced, and a node that lost it learns it again from the leader.
+    pub(crate) async fn save_commit_marks(self) {
+        loop {
+            self.mark_due.notified().await;
+            tokio::time::sleep(MARK_DELAY).await;
+            let mark = self.reader.tail.lock().unwritten_mark.take();
+            // It takes no operation number, because it could overtake an append with a lower one.
+            if let Some(id) = mark
+                && self.send(0, Operation::Committed(id)).await.is_err()
+            {
+                return;
+            }
+        }
     }
 
     async fn send(&self, number: u64, operation: Operation) -> io::Result<()> {
@@ -86,12 +110,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         let Some(id) = committed else { return Ok(()) };
-        let number = {
-            let mut tail = self.reader.tail.lock();
-            tail.committed = Some(id);
-            tail.issue()
-        };
-        self.send(number, Operation::Committed(id)).await
+        let mut tail = self.reader.tail.lock();
+        (tail.committed, tail.unwritten_mark) = (Some(id), Some(id));
+        self.mark_due.notify_one();
+        Ok(())
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
@@ -103,7 +125,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I: IntoIterator<Item = crate::types::entry::LogEntry> + Send,
         I::IntoIter: Send,
     {
-        let (number, rows) = {
+        let (number, rows, committed) = {
             let mut rows = Vec::new();
             let mut tail = self.reader.tail.lock();
             let number = tail.issue();
@@ -116,9 +138,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 rows.push((entry.index(), entry.row()));
                 tail.push(number, entry);
             }
-            (number, rows)
+            (number, rows, tail.unwritten_mark.take())
         };
-        self.send(number, Operation::Append { rows, done }).await
+        self.send(number, Operation::Append { rows, committed, done }).await
     }
 
     async fn truncate_after(&mut self, keep: Option<LogId>) -> Result<(), io::Error> {

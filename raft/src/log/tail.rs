@@ -19,6 +19,8 @@ pub(crate) struct Tail {
     pub vote: Option<Vote>,
     /// The committed mark last saved.
     pub committed: Option<LogId>,
+    /// The committed mark, while it has not been passed to the writer.
+    pub unwritten_mark: Option<LogId>,
     /// The last entries, without gaps, each with the number of the operation that appended it.
     entries: VecDeque<(u64, LogEntry)>,
     bytes: usize,
@@ -44,6 +46,7 @@ impl Tail {
             last: None,
             vote: None,
             committed: None,
+            unwritten_mark: None,
             entries: VecDeque::new(),
             bytes: 0,
             bytes_max,

@@ -21,6 +21,7 @@ use crate::types::{LogId, LogIdRow, TypeConfig, Vote, VoteRow};
 pub(crate) enum Operation {
     Append {
         rows: Vec<(u64, Bytes)>,
+        committed: Option<LogId>,
         done: IOFlushed<TypeConfig>,
     },
     Truncate {
@@ -76,9 +77,10 @@ struct Group {
 
 impl Group {
     fn add(&mut self, number: u64, operation: Operation) {
-        self.last = number;
+        self.last = self.last.max(number);
         match operation {
-            Operation::Append { rows, done } => {
+            Operation::Append { rows, committed, done } => {
+                self.committed = self.committed.max(committed);
                 self.synced = true;
                 self.entries += rows.len() as u64;
                 for (index, row) in rows {
@@ -103,7 +105,7 @@ impl Group {
                 self.waiters.push(done);
             }
             // Only the last one of a group matters.
-            Operation::Committed(id) => self.committed = Some(id),
+            Operation::Committed(id) => self.committed = self.committed.max(Some(id)),
         }
     }
 
@@ -150,10 +152,18 @@ impl LogWriter {
                 }
             }
             if self.commit(group).await.is_err() {
-                break;
+                // Callers that still wait find the queue closed.
+                return;
             }
         }
-        // Whoever still waits finds the queue closed.
+        let committed = self.tail.lock().unwritten_mark.take();
+        if committed.is_some() {
+            let group = Group {
+                committed,
+                ..Group::default()
+            };
+            self.commit(group).await.ok();
+        }
     }
 
     async fn commit(&self, mut group: Group) -> Result<(), ()> {

@@ -47,6 +47,7 @@ impl Node {
         let (log_store, writer, machine, recovery) = opened.map_err(internal)?.map_err(|e| e.to_fatal())?;
         let writer_done = run_writer(writer, config.threads);
         let (log_counters, synced) = (log_store.counters.clone(), log_store.synced());
+        let commit_marks = log_store.clone().save_commit_marks();
         let publisher = machine.publisher().clone();
 
         let pool = Pool::new(dialer(&boot, &recovery, &publisher));
@@ -64,7 +65,7 @@ impl Node {
 
         let campaign = Campaign::new(raft.clone(), soundness.clone(), recovery.clone(), timing.clone());
         let lead = Arc::new(Lead::new(own, raft.clone(), publisher.clone(), timing.clone()));
-        let proposer = Proposer::new(lead, boot.clock.clone(), fatal.clone(), config.proposals.clone());
+        let (proposer, submitter) = Proposer::new(lead, boot.clock.clone(), fatal.clone(), config.proposals.clone());
         let (campaign, proposer) = (Arc::new(campaign), Arc::new(proposer));
         let watched = Watched::new(proposer.clone(), campaign.clone(), machine.clone(), pool.clone());
         let (mode, queue, lease) = (config.reads, config.reads_waiting, proposer.lease.clone());
@@ -102,6 +103,9 @@ impl Node {
             stopped: AtomicBool::new(false),
         };
         node.spawn_tasks(boot.listen, read_rounds, status_sender, synced);
+        let proposer = node.proposer.clone();
+        node.spawn(submitter.run(move || proposer.linger()));
+        node.spawn(commit_marks);
         Ok(node)
     }
 

@@ -7,6 +7,7 @@ use openraft::EntryPayload;
 use openraft::entry::RaftEntry;
 use openraft::storage::ApplyResponder;
 use statemachine::codec::{self, Format};
+use statemachine::rows::ROWS_USUAL;
 use statemachine::seed::Step;
 use statemachine::{Answer, Entry, FEATURE_LEVEL, Recorded, Role, State, TimelineId};
 
@@ -21,6 +22,9 @@ use crate::state::publish::Publisher;
 use crate::state::rows::{CURRENT, Current, TABLES, engine_table, full_key, generation_range};
 use crate::types::entry::LogEntry;
 use crate::types::{LogId, Reply, StoredMembership, StoredMembershipRow, TypeConfig};
+
+/// A larger entry is never applied on an async worker thread.
+const QUICK_ENTRY_BYTES_MAX: usize = 4096;
 
 /// The state as it is being applied to.
 pub(crate) struct Applier {
@@ -78,12 +82,66 @@ impl Applier {
             }
         }
         self.write(batch)?;
+        self.publish(units, answers);
+        Ok(())
+    }
+
+    /// Applies the quick commands at the front of `items` and removes them. Never waits for the disk, so an async task
+    /// may call it. If the engine would wait, nothing is changed and all items stay for [`Applier::apply`].
+    pub(crate) fn apply_quick(&mut self, items: &mut Vec<Item>) -> Result<(), EngineError> {
+        if self.staging.is_some() {
+            return Ok(());
+        }
+        let before = (self.state.clone(), self.applied);
+        let mut batch = Batch::with_capacity(items.len() * ROWS_USUAL + 1);
+        let mut answers = Vec::with_capacity(items.len());
+        for (entry, _) in items.iter() {
+            let Some(command) = quick_command(entry) else { break };
+            answers.push(self.run(&command, entry.index(), &mut batch));
+            self.applied = Some(entry.log_id());
+        }
+        if answers.is_empty() {
+            return Ok(());
+        }
+        batch.put(Table::StateMeta, CURRENT, self.current().encode());
+        let bytes = batch.bytes();
+        if !self.engine.try_write(batch)? {
+            (self.state, self.applied) = before;
+            return Ok(());
+        }
+        self.unflushed_bytes += bytes;
+        let units = answers.iter().flat_map(Answer::units).cloned().collect();
+        let done = items.drain(..answers.len()).zip(answers);
+        let answers = done.filter_map(|((_, responder), answer)| Some((responder?, Some(answer))));
+        self.publish(units, answers);
+        Ok(())
+    }
+
+    /// Publishes the state, then answers the proposers.
+    fn publish(
+        &self,
+        units: Vec<Arc<Recorded>>,
+        answers: impl IntoIterator<Item = (ApplyResponder<TypeConfig>, Option<Answer>)>,
+    ) {
         self.publisher
             .publish(self.state.clone(), self.applied, self.history(), units);
         for (responder, answer) in answers {
             responder.send(Reply(answer));
         }
-        Ok(())
+    }
+
+    /// Runs the state machine on one entry, and adds its rows to the batch.
+    fn run(&mut self, entry: &Entry, log_index: u64, batch: &mut Batch) -> Answer {
+        let span = self.publisher.traces().applying(entry, log_index);
+        let applied = span.in_scope(|| statemachine::apply(&mut self.state, entry));
+        for row in applied.rows {
+            let (table, key) = (engine_table(row.table), full_key(self.generation.0, &row.key));
+            match row.value {
+                Some(value) => batch.put(table, key, seal(value)),
+                None => batch.delete(table, key),
+            }
+        }
+        applied.answer
     }
 
     /// Writes the rows of the entries applied so far, together with the row that makes them current.
@@ -125,16 +183,8 @@ impl Applier {
                         ),
                     });
                 }
-                let span = self.publisher.traces().applying(&decoded, log_id.index);
-                let applied = span.in_scope(|| statemachine::apply(&mut self.state, &decoded));
-                for row in applied.rows {
-                    let (table, key) = (engine_table(row.table), full_key(self.generation.0, &row.key));
-                    match row.value {
-                        Some(value) => batch.put(table, key, seal(value)),
-                        None => batch.delete(table, key),
-                    }
-                }
-                if let (Entry::Seed(seed), Answer::Seed(Ok(_))) = (decoded, &applied.answer) {
+                let answer = self.run(&decoded, log_id.index, batch);
+                if let (Entry::Seed(seed), Answer::Seed(Ok(_))) = (decoded, &answer) {
                     if matches!(seed.step, Step::Finish { .. }) {
                         // The switch reads the rows of earlier entries.
                         self.write(std::mem::take(batch))?;
@@ -142,12 +192,12 @@ impl Applier {
                     return Ok(Some(Answer::Seed(self.seed(log_id.index, seed.step, batch)?)));
                 }
                 let known = units.len();
-                units.extend(applied.answer.units().cloned());
+                units.extend(answer.units().cloned());
                 if units.len() > known {
                     // The cluster follows the stream again or was promoted, so a staged seed is abandoned.
                     self.discard_seed(batch);
                 }
-                Ok(Some(applied.answer))
+                Ok(Some(answer))
             }
         }
     }
@@ -179,6 +229,18 @@ impl Applier {
             annex: self.annex.clone(),
         }
     }
+}
+
+/// Returns the entry's command if it is small and quick. [`Applier::apply`] reports an entry that does not decode.
+fn quick_command(entry: &LogEntry) -> Option<Entry> {
+    let EntryPayload::Normal(command) = entry.payload() else {
+        return None;
+    };
+    if command.0.len() > QUICK_ENTRY_BYTES_MAX {
+        return None;
+    }
+    let decoded = codec::decode(Format::Entry, &command.0).ok()?;
+    matches!(&decoded, Entry::Command(proposal) if proposal.command.is_quick()).then_some(decoded)
 }
 
 /// Returns the present timeline if the mesh has a topology and this cluster is active.

@@ -26,6 +26,9 @@ use crate::state::snapshot_data::{Builder, Content, SnapshotData, StateSnapshot}
 use crate::state::{Limits, load};
 use crate::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig};
 
+/// The longest run of entries that is applied on an async worker thread: about a millisecond of work.
+const QUICK_ENTRIES_MAX: usize = 64;
+
 /// The state. Cloning shares it.
 #[derive(Clone)]
 pub struct StateMachine {
@@ -110,7 +113,7 @@ impl StateMachine {
 }
 
 impl Shared {
-    async fn apply(self: &Arc<Self>, items: Vec<Item>) -> io::Result<()> {
+    async fn apply(self: &Arc<Self>, mut items: Vec<Item>) -> io::Result<()> {
         if let Some(fatal) = self.fatal.get() {
             return Err(io::Error::other(fatal));
         }
@@ -121,9 +124,18 @@ impl Shared {
                 fatal = self.fatal.wait() => return Err(io::Error::other(fatal)),
             }
         }
-        let shared = self.clone();
-        let work = move || shared.applier.lock().apply(items);
-        self.threads.run(work).await?.map_err(|e| self.failed(e))?;
+        // Waking another thread and being woken by it takes longer than applying a few quick commands.
+        if self.threads == Threads::Own
+            && items.len() <= QUICK_ENTRIES_MAX
+            && let Some(mut applier) = self.applier.try_lock()
+        {
+            applier.apply_quick(&mut items).map_err(|e| self.failed(e))?;
+        }
+        if !items.is_empty() {
+            let shared = self.clone();
+            let work = move || shared.applier.lock().apply(items);
+            self.threads.run(work).await?.map_err(|e| self.failed(e))?;
+        }
         self.prune_if_due().await?;
         self.flush_if_due().await
     }

@@ -15,3 +15,4 @@ mod regions;
 mod snapshots;
 mod storage;
 mod world;
+mod write_path;

@@ -4,6 +4,15 @@ use std::{cmp::Ordering, fmt, ops::Deref};
 
 /// Crockford's base 32: the symbols of a ULID (<https://github.com/ulid/spec>), in ascending order of their ASCII codes.
 const ALPHABET: &[u8; 32] = b"0123456789ABCDEFGHJKMNPQRSTVWXYZ";
+/// The value of each byte that is in [`ALPHABET`].
+static DIGITS: [Option<u8>; 256] = {
+    let (mut digits, mut digit) = ([None; 256], 0);
+    while digit < ALPHABET.len() {
+        digits[ALPHABET[digit] as usize] = Some(digit as u8);
+        digit += 1;
+    }
+    digits
+};
 /// Symbols of a ULID. The first ten are its time.
 const SYMBOLS: usize = 26;
 const TIME_SYMBOLS: usize = 10;
@@ -98,9 +107,7 @@ fn number(text: &str) -> Option<u128> {
         return None;
     }
     text.bytes().try_fold(0_u128, |sum, byte| {
-        let symbol = byte.to_ascii_uppercase();
-        let digit = ALPHABET.iter().position(|one| *one == symbol)?;
-        Some(sum << 5 | digit as u128)
+        Some(sum << 5 | u128::from(DIGITS[usize::from(byte.to_ascii_uppercase())]?))
     })
 }
 

@@ -372,7 +372,7 @@ impl Settings {
     /// since feature level 3: nodes of the first release, which decide the same below, ignore it.
     #[must_use]
     pub fn approvers(&self, action: &str, level: u32) -> Approvers {
-        let name = format!("{APPROVALS}{action}");
+        let name = [APPROVALS, action].concat();
         if level < 3 {
             return self.get(&name).map_or(Approvers::None, Approvers::of);
         }

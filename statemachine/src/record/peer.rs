@@ -231,7 +231,7 @@ pub fn check_attributes(field: &'static str, attributes: &Attributes) -> Result<
     }
     for (key, value) in attributes.iter() {
         check_attribute_key(field, key)?;
-        if value.len() > ATTRIBUTE_BYTES_MAX || value.chars().any(char::is_control) {
+        if value.len() > ATTRIBUTE_BYTES_MAX || has_control(value) {
             return Err(Rejection::invalid(
                 field,
                 format!("the value of `{key}` must be at most {ATTRIBUTE_BYTES_MAX} bytes without control characters"),
@@ -239,6 +239,12 @@ pub fn check_attributes(field: &'static str, attributes: &Attributes) -> Result<
         }
     }
     Ok(())
+}
+
+fn has_control(text: &str) -> bool {
+    // Without an early exit, the loop over ASCII is vectorised.
+    let is_printable_ascii = text.bytes().fold(true, |all, byte| all & matches!(byte, b' '..=b'~'));
+    !is_printable_ascii && text.chars().any(char::is_control)
 }
 
 /// Checks one key: letters, digits, `.`, `_`, `-`, `/`, starting and ending with a letter or digit.
