@@ -1,7 +1,8 @@
 //! Starts the loops, stops them when the node may no longer run them, and shows how they are.
 
-use std::{sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc, task::Poll, time::Duration};
 
+use futures::poll;
 use parking_lot::Mutex;
 use raft::{Handle, env::Clock};
 use statemachine::{InitMesh, cluster::NodeFacts, load::Scorers};
@@ -31,6 +32,8 @@ use crate::{
 
 /// The shortest time between two passes of a loop.
 const PASS_GAP: Duration = Duration::from_millis(2);
+/// The gap grows to this while the state keeps changing and a loop finds nothing to do.
+const PASS_GAP_MAX: Duration = Duration::from_millis(32);
 /// How long a loop waits after a pass that failed.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 
@@ -279,6 +282,7 @@ async fn run<C: Controller>(mut controller: C, node: Node, board: Board, stop: C
     board.update(name, |status| status.running = true);
     let signal = controller.signal().unwrap_or_default();
     let mut views = node.handle.watch_applied();
+    let mut gap = PASS_GAP;
     loop {
         views.borrow_and_update();
         let is_paused = !controller.runs_while_frozen() && node.handle.view().state().mesh.is_frozen();
@@ -289,9 +293,22 @@ async fn run<C: Controller>(mut controller: C, node: Node, board: Board, stop: C
                 controller.pass(&node).await
             }
         };
-        let passed = tokio::select! {
-            () = stop.cancelled() => break,
-            passed = pass => passed,
+        let passed = {
+            let mut pass = pin!(pass);
+            // A pass that never waits has proposed nothing.
+            match poll!(&mut pass) {
+                Poll::Ready(passed) => {
+                    gap = (gap * 2).min(PASS_GAP_MAX);
+                    passed
+                }
+                Poll::Pending => {
+                    gap = PASS_GAP;
+                    tokio::select! {
+                        () = stop.cancelled() => break,
+                        passed = pass => passed,
+                    }
+                }
+            }
         };
         let sleep = match &passed {
             Ok(Pass::Idle) => controller.period(),
@@ -311,7 +328,10 @@ async fn run<C: Controller>(mut controller: C, node: Node, board: Board, stop: C
             tokio::time::sleep(PASS_GAP).await;
         };
         let woken = async {
-            tokio::time::sleep(PASS_GAP).await;
+            tokio::time::sleep(gap).await;
+            if !views.has_changed().unwrap_or(false) {
+                gap = PASS_GAP;
+            }
             // A failure is not repeated at the pace of other writes.
             if failed || views.changed().await.is_err() {
                 std::future::pending::<()>().await;

@@ -333,3 +333,53 @@ async fn retention_compacts_up_to_a_hold_and_further_once_it_ends() {
     sleep(Duration::from_secs(12)).await;
     assert!(fixture.mesh().floor() > held);
 }
+
+/// A loop that proposes nothing, and notes when it has seen which peer count.
+struct Observer(Arc<Mutex<Vec<(Instant, u64)>>>);
+
+impl Controller for Observer {
+    fn name(&self) -> &'static str {
+        "observer"
+    }
+
+    fn period(&self) -> Duration {
+        Duration::from_secs(60)
+    }
+
+    async fn pass(&mut self, node: &Node) -> Result<Pass, raft::Error> {
+        let peers = node.handle.view().state().mesh.peer_count();
+        self.0.lock().push((Instant::now(), peers));
+        Ok(Pass::Idle)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_loop_backs_off_under_load_and_reacts_at_once_after_it() {
+    let fixture = Fixture::start().await;
+    let (passes, stop) = (Arc::<Mutex<Vec<_>>>::default(), CancellationToken::new());
+    tokio::spawn(run(
+        Observer(passes.clone()),
+        fixture.node.clone(),
+        Board::default(),
+        stop,
+    ));
+    let spec = fixture.mesh().peer(&peer(0)).unwrap().spec.clone();
+    let register = |n| RegisterPeer {
+        id: peer(n),
+        spec: spec.clone(),
+    };
+    for n in 1..=200 {
+        fixture.commit(register(n)).await;
+        sleep(Duration::from_millis(1)).await;
+    }
+    sleep(PASS_GAP_MAX).await;
+    let under_load = passes.lock().clone();
+    assert!(under_load.len() < 20, "{} passes", under_load.len());
+    assert_eq!(under_load.last().unwrap().1, 201);
+
+    sleep(2 * PASS_GAP_MAX).await;
+    let began = Instant::now();
+    fixture.commit(register(201)).await;
+    sleep(PASS_GAP).await;
+    assert!(passes.lock().contains(&(began, 202)));
+}
