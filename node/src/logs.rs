@@ -4,9 +4,14 @@
 pub mod filter;
 #[cfg(feature = "rocksdb")]
 mod ring;
+#[cfg(feature = "rocksdb")]
+mod stderr;
 
 #[cfg(feature = "rocksdb")]
 mod levels;
 
 #[cfg(feature = "rocksdb")]
-pub use levels::{Levels, start};
+pub use self::{
+    levels::{Levels, start},
+    stderr::flush,
+};

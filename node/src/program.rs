@@ -177,6 +177,7 @@ fn node(file: &Path, token: Option<&Path>, scorers: Scorers) -> Result<Exit, Fai
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .thread_name("meshkit")
+        .on_thread_park(logs::flush)
         .build()
         .map_err(|error| Failure::new(Exit::Failed, format!("the runtime cannot be started: {error}")))?;
     let entered = runtime.enter();
@@ -190,6 +191,7 @@ fn node(file: &Path, token: Option<&Path>, scorers: Scorers) -> Result<Exit, Fai
     // Whatever still runs has had its time. Work on a disk is waited for nevertheless: RocksDB aborts the process when its
     // own end comes while a thread is still in it, and the exit code with it.
     runtime.shutdown_timeout(DISKS_REST_WITHIN);
+    logs::flush();
     Ok(match ended {
         Ok(()) => Exit::Stopped,
         Err(Failure { exit, message }) => {

@@ -34,6 +34,8 @@ pub use files::{Files, Last};
 const REFUSALS_MAX: usize = 1_024;
 /// The most records that are written at once.
 const BATCH: usize = 512;
+/// Pause after a write, so that a busy node writes many records at once.
+const GATHER_FOR: Duration = Duration::from_millis(20);
 /// How long nothing is tried after the disk has refused.
 const PAUSE: Duration = Duration::from_secs(5);
 
@@ -204,6 +206,9 @@ impl Writer {
                         tracing::info!("the files of the audit trail are written again");
                     }
                     behind = more;
+                    if !behind && units.len() < BATCH && noted.is_empty() {
+                        tokio::time::sleep(GATHER_FOR).await;
+                    }
                 }
                 Err(why) => {
                     writer.errors.inc();

@@ -4,7 +4,10 @@ use std::collections::VecDeque;
 use std::io::{self, Write};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use tracing::Metadata;
 use tracing_subscriber::fmt::MakeWriter;
+
+use super::stderr;
 
 /// The last lines that were logged. Cloning shares them.
 #[derive(Clone, Debug)]
@@ -65,12 +68,25 @@ impl<'a> MakeWriter<'a> for Ring {
     type Writer = Tee<'a>;
 
     fn make_writer(&'a self) -> Tee<'a> {
-        Tee(self)
+        Tee {
+            ring: self,
+            may_wait: false,
+        }
+    }
+
+    fn make_writer_for(&'a self, event: &Metadata<'_>) -> Tee<'a> {
+        Tee {
+            ring: self,
+            may_wait: event.target() == "meshkit::access",
+        }
     }
 }
 
 /// Writes to standard error, and keeps what it wrote. It is given one line at a time.
-pub struct Tee<'a>(&'a Ring);
+pub struct Tee<'a> {
+    ring: &'a Ring,
+    may_wait: bool,
+}
 
 impl Write for Tee<'_> {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
@@ -79,12 +95,12 @@ impl Write for Tee<'_> {
 
     fn write_all(&mut self, line: &[u8]) -> io::Result<()> {
         // Kept also where nobody reads standard error.
-        self.0.keep(line);
-        io::stderr().write_all(line)
+        self.ring.keep(line);
+        stderr::write(line, self.may_wait)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        io::stderr().flush()
+        stderr::write(&[], false)
     }
 }
 

@@ -218,8 +218,7 @@ fn files_polls_and_pages_go_where_tcp_does_not(mesh: &Mesh) {
     let nobody = Caller::new(&format!("https://{}", way.address), Wire::H3, tls(mesh));
     assert_eq!(nobody.get("/livez").status, 200);
     nobody.get("/meshkit/peers").refused("unauthenticated");
-    let logged = mesh.logs();
-    assert!(logged.contains("h3"), "no access was logged as h3");
+    wait_until(SOON, "an access log line with h3", || mesh.logs().contains("h3")).unwrap();
 }
 
 /// Reads on until what came holds a word.
