@@ -68,7 +68,7 @@ impl Core {
 
     /// `Mesh-Revision`, `Mesh-Epoch` and `Mesh-Leader` of an answer, and `Mesh-Staleness-Ms` if this cluster is not active.
     pub(crate) fn position_headers(&self, revision: Revision) -> HeaderMap {
-        let mut metadata = HeaderMap::with_capacity(6);
+        let mut metadata = HeaderMap::with_capacity(12);
         metadata.insert(headers::REVISION, headers::number(revision.0));
         metadata.insert(
             headers::EPOCH,

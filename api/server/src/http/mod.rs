@@ -1,6 +1,7 @@
 //! Accepts connections and speaks HTTP/1.1, HTTP/2 and HTTP/3 on them. Every request goes to the pipeline.
 
 mod accept;
+mod coalesce;
 mod date;
 mod h3;
 mod tcp;

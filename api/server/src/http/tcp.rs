@@ -12,7 +12,10 @@ use raft::env::{BoxStream, Transport};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use super::{CLOSE_WITHIN, FLUSH_WITHIN, LAST_REQUEST_WITHIN};
+use super::{
+    CLOSE_WITHIN, FLUSH_WITHIN, LAST_REQUEST_WITHIN,
+    coalesce::{self, CopySmallBodies},
+};
 use crate::{
     Config,
     limits::{
@@ -122,7 +125,7 @@ pub(crate) async fn run(
     };
     let stream = MonitoredStream::new(stream, Arc::clone(&connection.activity));
     let protocol = protocols.of(connection.info.transport);
-    let serving = protocol.serve_connection(TokioIo::new(stream), service);
+    let serving = protocol.serve_connection(TokioIo::new(CopySmallBodies::new(stream)), service);
     tokio::pin!(serving);
     let cut = |reason| pipeline.core.metrics.cut.get_or_create(&CutLabels { reason }).inc();
     let over = &pipeline.core.over;
@@ -133,7 +136,7 @@ pub(crate) async fn run(
     let standing = connection.standing();
     loop {
         tokio::select! {
-            ended = serving.as_mut() => {
+            ended = coalesce::drive(serving.as_mut(), &connection.activity) => {
                 if let Err(error) = ended {
                     cut("error");
                     tracing::debug!(address = %connection.info.peer, %error, "a connection ended badly");

@@ -61,6 +61,11 @@ impl Activity {
         ActivityGuard(Arc::clone(self))
     }
 
+    /// Returns the number of requests in flight.
+    pub(crate) fn in_flight(&self) -> usize {
+        self.under_way.load(Ordering::Relaxed)
+    }
+
     /// Since when nothing has been under way.
     pub(crate) fn idle_since(&self) -> Option<Instant> {
         (self.under_way.load(Ordering::Relaxed) == 0).then(|| *self.last.lock())
