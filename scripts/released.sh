@@ -34,6 +34,8 @@ fetch_commit() {
 build() {
     local sources=$1 options=(--locked --release --workspace) program member
     git -C "$ROOT" archive "$commit" | tar -x -C "$sources" || return 1
+    # With other build settings, cargo would compile the shared external crates again, and then once more for this tree.
+    cp "$ROOT/.cargo/config.toml" "$sources/.cargo/"
     [[ ! -f $ROOT/.cargo/local.toml ]] || cp "$ROOT/.cargo/local.toml" "$sources/.cargo/"
     for program in "${programs[@]}"; do options+=(--bin "$program"); done
     while read -r member; do
