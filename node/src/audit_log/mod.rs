@@ -25,6 +25,7 @@ use raft::{Consistency, Error, Handle, View};
 use statemachine::{Hash, MeshState, Position, Recorded, Refusal, Revision};
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::sync::{broadcast, mpsc};
+use tokio::time::{Instant, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 
 use auth_failures::AuthFailures;
@@ -34,7 +35,7 @@ pub use files::{Files, Last};
 const REFUSALS_MAX: usize = 1_024;
 /// The most records that are written at once.
 const BATCH: usize = 512;
-/// Pause after a write, so that a busy node writes many records at once.
+/// Pause after a write, so that a busy node writes many records at once. A refusal ends it: history cannot replace one.
 const GATHER_FOR: Duration = Duration::from_millis(20);
 /// How long nothing is tried after the disk has refused.
 const PAUSE: Duration = Duration::from_secs(5);
@@ -164,6 +165,7 @@ impl Writer {
         // What happened while the node, or this, was away.
         let mut behind = true;
         let mut said = false;
+        let mut gather_until = Instant::now();
         loop {
             behind |= reseeded.borrow_and_update().has_changed();
             let mut work = Work {
@@ -176,7 +178,10 @@ impl Writer {
                 tokio::select! {
                     Ok(()) = reseeded.changed() => work.behind = true,
                     () = writer.auth_failures.ready() => {}
-                    unit = units.recv() => match unit {
+                    unit = async {
+                        sleep_until(gather_until).await;
+                        units.recv().await
+                    } => match unit {
                         Ok(unit) => work.units.push(unit),
                         Err(RecvError::Lagged(_)) => work.behind = true,
                         Err(RecvError::Closed) => return,
@@ -206,8 +211,8 @@ impl Writer {
                         tracing::info!("the files of the audit trail are written again");
                     }
                     behind = more;
-                    if !behind && units.len() < BATCH && noted.is_empty() {
-                        tokio::time::sleep(GATHER_FOR).await;
+                    if units.len() < BATCH {
+                        gather_until = Instant::now() + GATHER_FOR;
                     }
                 }
                 Err(why) => {
@@ -232,10 +237,10 @@ impl Writer {
         if self.log.last.is_none_or(is_known) {
             return false;
         }
-        let deadline = tokio::time::Instant::now() + REPLAY_PAUSE;
+        let deadline = Instant::now() + REPLAY_PAUSE;
         let is_behind = self.handle.read(Consistency::Linearizable, deadline).await.is_err();
         if is_behind {
-            tokio::time::sleep_until(deadline).await;
+            sleep_until(deadline).await;
         }
         is_behind
     }
