@@ -7,7 +7,7 @@ use statemachine::record::{self, FailoverStep, Voter};
 use statemachine::{
     AbortFailover, ClusterId, Command, FinishFailover, Freeze, HandOver, Hash, Position, Role, TimelineId,
 };
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{Failover, rejection};
 use crate::fencing::{RETRY_PAUSE, step_deadline, unexpected_response};
@@ -141,10 +141,12 @@ impl Failover {
 
     /// Returns once a cluster cannot resume from its position. One whose digest differs asks to be seeded again.
     async fn stream_broken(&self, to: &ClusterId) -> Interruption {
+        // A small seed can begin and end between two polls.
+        let mut progressed = self.fencing.stream.watch_progress();
         loop {
             let progress = self.fencing.stream.progress(to);
             match progress.and_then(|progress| progress.interruption) {
-                Some(Interruption::Down(_)) | None => sleep(RETRY_PAUSE / 2).await,
+                Some(Interruption::Down(_)) | None => drop(timeout(RETRY_PAUSE / 2, progressed.changed()).await),
                 Some(interruption) => return interruption,
             }
         }

@@ -157,7 +157,7 @@ impl Stream {
         })
     }
 
-    /// Returns a receiver that is notified of every acknowledgement.
+    /// Returns a receiver that is notified of every acknowledgement, and of every request for a seed.
     pub fn watch_progress(&self) -> watch::Receiver<()> {
         self.acknowledged.subscribe()
     }

@@ -90,6 +90,7 @@ impl Stream {
                 bytes: read.offset,
             });
         }
+        self.acknowledged.send_replace(());
         let bytes = self.ctx.raft.run_blocking(move || flow::compress(&plain)).await?;
         self.charge(to, bytes.len());
         Ok(Response::Seed {
