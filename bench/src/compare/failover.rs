@@ -56,13 +56,14 @@ pub(super) async fn measure<T: Target>(cluster: &mut impl Members, target: &T) -
     while restarted_at.elapsed() < DEADLINE {
         if cluster.can_vote(&leader).await
             && let Ok(link) = Link::open(&tls, &leader).await
-            && try_write(target.clone(), link).await
+            // A read, because a follower of the mesh redirects writes.
+            && let Ok(Ok(())) = tokio::time::timeout(ATTEMPT_TIMEOUT, target.get(&link, 0)).await
         {
             return Ok(outage);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    Err(late(format!("the restarted member {leader} to serve a write")))
+    Err(late(format!("the restarted member {leader} to serve a read")))
 }
 
 /// Sends writes to the survivors in turns, until one is acknowledged.
