@@ -402,14 +402,14 @@ impl Mesh {
             .collect();
         for (who, token) in self.info.tokens.by_name() {
             let token_file = self.directory.path().join(format!("{who}.jwt"));
-            std::fs::write(&token_file, token).doing(token_file.display())?;
+            replace_file(&token_file, token)?;
             let text = format!(
                 "endpoints = [{}]\nca = {:?}\ntoken_file = {token_file:?}\n",
                 endpoints.join(", "),
                 self.info.ca
             );
             let path = self.context(who);
-            std::fs::write(&path, text).doing(path.display())?;
+            replace_file(&path, &text)?;
         }
         Ok(())
     }
@@ -446,4 +446,11 @@ impl Drop for Mesh {
             self.directory.disable_cleanup(true);
         }
     }
+}
+
+/// Writes a file atomically, because running commands may be reading it.
+fn replace_file(path: &Path, text: &str) -> Result<(), Error> {
+    let new = path.with_added_extension("new");
+    std::fs::write(&new, text).doing(new.display())?;
+    std::fs::rename(&new, path).doing(path.display())
 }

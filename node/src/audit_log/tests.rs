@@ -149,7 +149,7 @@ pub(super) async fn propose(handle: &Handle, command: statemachine::Command) {
         conditions: Default::default(),
         command,
     };
-    let deadline = tokio::time::Instant::now() + Duration::from_secs(20);
+    let deadline = Instant::now() + Duration::from_secs(20);
     handle.propose(request, deadline).await.unwrap();
 }
 

@@ -178,9 +178,10 @@ fn promoting_and_demoting_ask_for_the_name_and_say_what_is_missing(mesh: &Mesh) 
             let recorded = audit(mesh)
                 .into_iter()
                 .rev()
-                .find(|record| record.target == target)
+                // Other tests on this mesh demote dev-1 too.
+                .find(|record| record.target == target && record.reason == "a test")
                 .unwrap();
-            assert_eq!((recorded.code.as_str(), recorded.reason.as_str()), (code, "a test"));
+            assert_eq!(recorded.code, code);
         }
         // What is so already stays so.
         for (rpc, id) in [("PromoteCluster", "dev-1"), ("DemoteCluster", id.as_str())] {

@@ -433,11 +433,12 @@ fn renew(mesh: &mut Mesh, node: u64, days: u32) {
 #[test]
 fn certificates_that_end_soon_are_seen_in_time_on_every_node() {
     let mut mesh = Mesh::start(Options::default()).unwrap();
-    let healthy = mesh.mesh(["status"]).ok().unwrap();
-    assert!(
-        healthy.stdout.contains(": healthy\n") && !healthy.stdout.contains("WARNING"),
-        "{healthy:?}"
-    );
+    // Right after the start, a node may still be reported as empty.
+    wait_until(SOON, "a healthy mesh", || {
+        let shown = mesh.mesh(["status"]).ok().unwrap().stdout;
+        shown.contains(": healthy\n") && !shown.contains("WARNING")
+    })
+    .unwrap();
     let (leads, other) = (leader(&mesh), follower(&mesh));
     renew(&mut mesh, leads, 20);
     renew(&mut mesh, other, 3);
