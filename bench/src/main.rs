@@ -37,7 +37,7 @@ enum Command {
         /// Measurements of each.
         #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
         rounds: u32,
-        /// How long a measurement counts.
+        /// Duration of each measurement.
         #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u64).range(1..=3_600))]
         seconds: u64,
     },
@@ -113,16 +113,16 @@ struct Compare {
     /// Measurements of each side at each load.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
-    /// How long a measurement counts.
+    /// Duration of each measurement.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=3_600))]
     seconds: u64,
-    /// How long it runs before.
+    /// Warm-up time before each measurement.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(0..=600))]
     warmup: u64,
     /// Peers, and etcd's keys.
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(1..=10_000))]
     keys: u64,
-    /// Who runs.
+    /// The systems to measure.
     #[arg(long, value_enum, default_value_t)]
     sides: Sides,
     /// A document to put the table into, between its two marks.

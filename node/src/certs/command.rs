@@ -25,7 +25,7 @@ pub enum Command {
         /// The mesh's id.
         #[arg(long)]
         mesh: String,
-        /// Where the files go.
+        /// Directory for the output files.
         #[command(flatten)]
         output: Output,
         /// Days until it expires.
@@ -49,7 +49,7 @@ pub enum Command {
         /// A host name or IP address under which the node is reached. Repeat for more.
         #[arg(long = "host", required = true)]
         hosts: Vec<String>,
-        /// Where the files go.
+        /// Directory for the output files.
         #[command(flatten)]
         output: Output,
         /// Days until it expires; never later than the CA.
@@ -75,7 +75,7 @@ pub enum Command {
     },
     /// Make a key to sign tokens with; nodes get its public half in `auth.key_files`.
     JwtKey {
-        /// Where the files go.
+        /// Directory for the output files.
         #[command(flatten)]
         output: Output,
     },
@@ -106,7 +106,7 @@ pub struct ClientArgs {
     /// The service whose processes share the certificate. With an `[[auth.binding]]` of `mesh.join`, they join it as peers.
     #[arg(long, conflicts_with_all = ["name", "peer"])]
     service: Option<String>,
-    /// Where the files go.
+    /// Directory for the output files.
     #[command(flatten)]
     output: Output,
     /// Days until it expires; never later than the CA.

@@ -5,7 +5,7 @@ use proto::v1::{WatchMessage, watch_message::Message};
 use super::feed::{Feed, Known, Update};
 use crate::Error;
 
-/// What a watch on shards brings.
+/// An event of a watch on shards.
 #[derive(Debug)]
 pub enum Heard {
     /// A node begins to serve the watch, or the epoch rises while it runs.
@@ -17,9 +17,9 @@ pub enum Heard {
     },
     /// A step, and where to go on behind it.
     Update {
-        /// What is known now.
+        /// The current state.
         update: Update,
-        /// Where to go on.
+        /// The position to resume from.
         token: String,
     },
     /// A node shows what is older than what is known; another is asked.
@@ -28,7 +28,7 @@ pub enum Heard {
     Broken(Error),
 }
 
-/// Where a watch begins.
+/// The starting point of a watch.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Start {
     /// Empty where it begins with all there is.

@@ -22,7 +22,7 @@ use crate::{
 /// The feature level from which on a forwarded request carries its caller's credential.
 const CREDENTIALS_LEVEL: u32 = 3;
 
-/// How long a node that does not know a session or a peer secret waits for the current state.
+/// Deadline for reading the current state if a session or a peer secret is unknown.
 const KNOWN_WITHIN: Duration = Duration::from_secs(2);
 
 /// Time for a standby cluster to receive a join. It is short because a heartbeat may be waiting.

@@ -49,7 +49,7 @@ impl Buckets {
             return Ok(());
         }
         if all.len() >= PRINCIPALS_MAX {
-            // Who has a full bucket is as good as unknown.
+            // A full bucket equals a new one, so it can be dropped.
             all.retain(|_, full_at| *full_at > now);
         }
         // If the table is still full, the key goes uncounted. The concurrency limits still apply.
