@@ -1,7 +1,7 @@
-//! The one door into the state.
+//! Applies log entries. This is the only way to change the state.
 //!
-//! `apply` takes an entry and the state, and nothing else: no clock, no randomness, no IO. Every node that applies the
-//! same entries in the same order has the same state, however the entries were batched.
+//! `apply` depends only on the entry and the state: no clock, no randomness, no IO. Nodes that apply the same entries
+//! in the same order reach the same state, however the entries were batched.
 
 mod gate;
 mod replicate;
@@ -20,30 +20,30 @@ use crate::{
     staging::{self, Staged},
 };
 
-/// The most records that one entry may change.
+/// Maximum number of records that one entry may change.
 pub const CHANGES_MAX: usize = 1000;
-/// The most bytes that one entry's unit may have.
+/// Maximum size of one entry's unit, in bytes.
 pub const UNIT_BYTES_MAX: usize = 1024 * 1024;
 
-/// What came of an entry, and the rows that store it.
+/// The result of applying an entry, with the rows to store.
 #[derive(Debug)]
 pub struct Applied {
-    /// What came of it.
+    /// The result.
     pub answer: Answer,
-    /// What has to be stored, together with [`State::head_row`].
+    /// Rows to store together with [`State::head_row`].
     pub rows: Vec<RowChange>,
 }
 
-/// What came of an entry.
+/// The result of applying an entry.
 #[derive(Debug, Clone)]
 pub enum Answer {
-    /// It took a revision; the unit says whether it took effect.
+    /// The entry took a revision. The unit records if it took effect.
     Recorded(Arc<Recorded>),
-    /// It took no revision, because the mesh is not initialized, is frozen, or is not active in this cluster.
+    /// The entry took no revision, because the mesh is not initialized, is frozen, or is not active in this cluster.
     Refused(Rejection),
     /// A replicated unit that is part of the state already.
     AlreadyHere,
-    /// A replicated unit that does not fit.
+    /// A replicated unit that was rejected.
     ReplicationRefused(ReplicationRefused),
     /// A change of the cluster partition.
     Cluster(cluster::Outcome),
@@ -72,7 +72,7 @@ pub fn apply(state: &mut State, entry: &Entry) -> Applied {
     let mut rows = Vec::with_capacity(ROWS_USUAL);
     let answer = match entry {
         Entry::Command(proposal) => commit_command(state, proposal, &mut rows),
-        Entry::Replicated(one) => replicate::repeat(state, &one.unit, one.chain, FEATURE_LEVEL, &mut rows),
+        Entry::Replicated(one) => replicate::apply_unit(state, &one.unit, one.chain, FEATURE_LEVEL, &mut rows),
         Entry::Batch(batch) => Answer::Batch(replicate::batch(state, batch, &mut rows)),
         Entry::Seed(_) => Answer::Seed(seed::admit(state)),
         Entry::Cluster(command) if gate::is_outdated(state, command) => Answer::Cluster(cluster::Outcome::Unchanged),
@@ -81,13 +81,13 @@ pub fn apply(state: &mut State, entry: &Entry) -> Applied {
     Applied { answer, rows }
 }
 
-/// What a command would come to once everybody agrees who has to: the same code, on a clone.
+/// Runs a command on a clone of the state, as if it had all required approvals.
 #[must_use]
 pub fn dry_run(state: &State, proposal: &Proposal) -> Answer {
-    command(&mut state.clone(), proposal, &mut Vec::new(), Run::ToShow(None))
+    command(&mut state.clone(), proposal, &mut Vec::new(), RunMode::DryRun(None))
 }
 
-/// The same with every check that was made on the way.
+/// Runs a command like [`dry_run`], and also returns every check that was made.
 #[must_use]
 pub fn preview(state: &State, proposal: &Proposal) -> Preview {
     let checks = Checks::default();
@@ -95,7 +95,7 @@ pub fn preview(state: &State, proposal: &Proposal) -> Preview {
         &mut state.clone(),
         proposal,
         &mut Vec::new(),
-        Run::ToShow(Some(&checks)),
+        RunMode::DryRun(Some(&checks)),
     );
     let checks = checks.into_inner();
     let is_made = |rule: &Rule| checks.iter().any(|check| *check.rule == *rule);
@@ -109,20 +109,20 @@ pub fn preview(state: &State, proposal: &Proposal) -> Preview {
     }
 }
 
-/// What a command is run for.
+/// The purpose of running a command.
 #[derive(Clone, Copy)]
-enum Run<'a> {
-    /// To take effect, or to wait for who has to agree.
-    ToCommit,
-    /// To show what it would do, with the checks where somebody wants to see them.
-    ToShow(Option<&'a Checks>),
+enum RunMode<'a> {
+    /// Apply the command, or stage it for approval.
+    Commit,
+    /// Compute its effects only, and collect the checks if a collector is given.
+    DryRun(Option<&'a Checks>),
 }
 
 fn commit_command(state: &mut State, proposal: &Proposal, rows: &mut Vec<RowChange>) -> Answer {
-    command(state, proposal, rows, Run::ToCommit)
+    command(state, proposal, rows, RunMode::Commit)
 }
 
-fn command(state: &mut State, proposal: &Proposal, rows: &mut Vec<RowChange>, run: Run<'_>) -> Answer {
+fn command(state: &mut State, proposal: &Proposal, rows: &mut Vec<RowChange>, run: RunMode<'_>) -> Answer {
     let (unit, bytes) = match build_unit(state, proposal, run) {
         Ok(built) => built,
         Err(rejection) => return Answer::Refused(rejection),
@@ -135,7 +135,7 @@ fn command(state: &mut State, proposal: &Proposal, rows: &mut Vec<RowChange>, ru
 }
 
 /// Returns a command's unit with its bytes, or the rejection if it takes no revision.
-fn build_unit(state: &State, proposal: &Proposal, run: Run<'_>) -> Result<(Unit, Vec<u8>), Rejection> {
+fn build_unit(state: &State, proposal: &Proposal, run: RunMode<'_>) -> Result<(Unit, Vec<u8>), Rejection> {
     let Proposal {
         stamp,
         origin,
@@ -155,8 +155,8 @@ fn build_unit(state: &State, proposal: &Proposal, run: Run<'_>) -> Result<(Unit,
         stamp,
         origin,
         checks: match run {
-            Run::ToCommit => None,
-            Run::ToShow(checks) => checks,
+            RunMode::Commit => None,
+            RunMode::DryRun(checks) => checks,
         },
     };
     let outcome = decide(&view, proposal, run)
@@ -167,7 +167,7 @@ fn build_unit(state: &State, proposal: &Proposal, run: Run<'_>) -> Result<(Unit,
         .map_or_else(|| handler.subject(), |(kind, id)| target_of(kind, &id));
     let action = handler.action().to_owned();
     let mut unit = Unit {
-        position: taken(mesh, position, &outcome),
+        position: final_position(mesh, position, &outcome),
         parent: mesh.position,
         stamp,
         origin: bounded(origin),
@@ -182,15 +182,15 @@ fn build_unit(state: &State, proposal: &Proposal, run: Run<'_>) -> Result<(Unit,
         let what = "bytes changed by one command".to_owned();
         let limit = UNIT_BYTES_MAX as u64;
         unit.outcome = Outcome::Rejected(Rejection::ResourceExhausted { what, measured, limit });
-        unit.position = taken(mesh, position, &unit.outcome);
+        unit.position = final_position(mesh, position, &unit.outcome);
         bytes = unit.encode_at(level);
     }
     admission.check(&unit.outcome)?;
     Ok((unit, bytes))
 }
 
-/// The position that a command takes if it takes effect: the next on the timeline or on the one that it begins, or the
-/// first of the mesh. None before that.
+/// Returns the position that a command takes if it takes effect: the next on the current timeline, or on the one that
+/// it begins. Before initialization, returns `None` for every command but `InitMesh`.
 fn next_position(mesh: &MeshState, command: &Command) -> Option<Position> {
     let timeline = match (mesh.mesh(), command) {
         (None, Command::InitMesh(init)) => init.timeline,
@@ -203,8 +203,8 @@ fn next_position(mesh: &MeshState, command: &Command) -> Option<Position> {
     })
 }
 
-/// The position that a unit has: only what took effect begins a timeline.
-fn taken(mesh: &MeshState, position: Position, outcome: &Outcome) -> Position {
+/// Returns the final position of a unit. Only a command that took effect begins a timeline.
+fn final_position(mesh: &MeshState, position: Position, outcome: &Outcome) -> Position {
     match outcome {
         Outcome::Rejected(_) | Outcome::Replayed { .. } if mesh.mesh().is_some() => Position {
             timeline: mesh.position.timeline,
@@ -237,8 +237,8 @@ fn outcome(view: &View<'_>, decision: Decision) -> Result<Outcome, Rejection> {
     }
 }
 
-/// Idempotency, then ETag, then the handler's own rules; and then whether somebody has to agree.
-fn decide(view: &View<'_>, proposal: &Proposal, run: Run<'_>) -> Result<Decision, Rejection> {
+/// Checks idempotency, then the preconditions, then the handler's rules, and finally the approval rules.
+fn decide(view: &View<'_>, proposal: &Proposal, run: RunMode<'_>) -> Result<Decision, Rejection> {
     let (command, conditions) = (&proposal.command, &proposal.conditions);
     let handler = command.handler();
     let (needed, current) = (handler.level(), view.mesh.feature_level());
@@ -261,8 +261,8 @@ fn decide(view: &View<'_>, proposal: &Proposal, run: Run<'_>) -> Result<Decision
     check_conditions(view, handler, conditions)?;
     let effects = handler.validate(view)?;
     Ok(Decision::Do(match run {
-        Run::ToCommit => staging::stage(view, command, conditions, effects)?,
-        Run::ToShow(_) => Staged::Not(effects),
+        RunMode::Commit => staging::stage(view, command, conditions, effects)?,
+        RunMode::DryRun(_) => Staged::Not(effects),
     }))
 }
 
@@ -293,12 +293,12 @@ fn is_key(given: &Idempotency) -> bool {
     (1..=Idempotency::KEY_BYTES_MAX).contains(&given.key.len()) && !given.key.contains('\0')
 }
 
-/// The origin as it is recorded: nothing in it is longer than its limit, whoever proposed it.
+/// Returns the origin to record. All size limits are enforced here, so they do not depend on the proposer.
 fn bounded(origin: &Origin) -> Origin {
     let mut origin = origin.clone();
     truncate(&mut origin.reason, Origin::REASON_BYTES_MAX);
     truncate(&mut origin.ticket, Origin::TICKET_BYTES_MAX);
-    // A key that is refused for its form is not recorded: cut short, it could stand for another one.
+    // Drop a malformed key instead of truncating it: a truncated key could collide with another one.
     origin.idempotency = origin.idempotency.filter(is_key);
     origin
 }
@@ -349,7 +349,8 @@ fn check_conditions(view: &View<'_>, handler: &dyn Handler, conditions: &Conditi
     })
 }
 
-/// Turns effects into changes: before and after, with version and times stamped. What does not differ is no change.
+/// Converts effects into changes: each record before and after, with version and times stamped. Deleting a missing
+/// record is no change.
 fn changes(view: &View<'_>, effects: Effects) -> Result<(Vec<Change>, Vec<Event>), Rejection> {
     let Effects { puts, deletes, events } = effects;
     let measured = puts.len() + deletes.len();
@@ -399,7 +400,7 @@ fn next_meta(view: &View<'_>, before: Option<&Meta>) -> Meta {
     }
 }
 
-/// The kind and id that an audit target names: `peer/p1`.
+/// Formats an audit target from a kind and an id: `peer/p1`.
 #[must_use]
 pub fn target_of(kind: Kind, id: &str) -> String {
     [kind.word(), "/", id].concat()

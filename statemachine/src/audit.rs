@@ -1,7 +1,7 @@
-//! The audit chain: every unit's canonical bytes, hashed onto the hash before.
+//! The audit chain: a hash chain over the canonical bytes of every unit.
 //!
-//! `chain(n) = SHA-256("meshkit-audit-v1" ‖ chain(n-1) ‖ unit(n))`, with 32 zero bytes before the first. Whoever has
-//! the units can recompute it; whoever has one signed checkpoint can tell whether anything up to it was altered.
+//! `chain(n) = SHA-256("meshkit-audit-v1" ‖ chain(n-1) ‖ unit(n))`, with 32 zero bytes before the first unit. An
+//! auditor can recompute it from the units. One signed checkpoint is enough to detect any change up to its revision.
 
 use sha2::{Digest as _, Sha256};
 
@@ -9,7 +9,7 @@ use crate::{Hash, MeshId, Revision};
 
 const DOMAIN: &[u8] = b"meshkit-audit-v1";
 
-/// The chain's hash after a unit.
+/// Returns the chain's hash after appending a unit.
 #[must_use]
 pub fn extend(previous: Hash, unit: &[u8]) -> Hash {
     let mut hasher = Sha256::new();
@@ -19,13 +19,13 @@ pub fn extend(previous: Hash, unit: &[u8]) -> Hash {
     Hash(hasher.finalize().into())
 }
 
-/// What a certificate goes by: the SHA-256 of its DER.
+/// Returns a certificate's fingerprint: the SHA-256 of its DER.
 #[must_use]
 pub fn fingerprint(der: &[u8]) -> Hash {
     Hash(Sha256::digest(der).into())
 }
 
-/// What a checkpoint's signature is over.
+/// Returns the message that a checkpoint signs.
 #[must_use]
 pub fn checkpoint_message(mesh: &MeshId, revision: Revision, hash: Hash) -> Vec<u8> {
     let mut message = DOMAIN.to_vec();

@@ -1,17 +1,17 @@
-//! A mesh as one file: how its bytes are laid out, and how it is told whether they are all there and hold together.
+//! The backup file format, and its checks for completeness and consistency.
 //!
 //! ```text
 //! magic                                    16 bytes
 //! part, part, …                            [length u32, big-endian][part][8 bytes of checksum]
 //! ```
 //!
-//! The first part is a [`Header`], then come rows, the last is an [`End`]. Each part is a frame of the one codec. A
-//! part's checksum is the beginning of the SHA-256 over all of the file up to there, so that damage is found, and named,
-//! in the first part that has it; the end holds that sum whole.
+//! The first part is a [`Header`], the last is an [`End`], and rows come in between. Each part is a codec frame. Its
+//! checksum is a prefix of the SHA-256 of the file up to that point, so a reader can name the first damaged part. The
+//! last part holds the full hash.
 //!
-//! What belongs to a cluster alone (members, alarms, its own trail) is not in a backup, and there are no secrets in the
-//! state to begin with. The index of changes is made again from the history ([`index_rows`]). Remembered requests are in
-//! it, so that a retry stays one over a restore.
+//! A backup omits the cluster partition (members, alarms, the cluster's own audit trail). The state contains no
+//! secrets. The change index is rebuilt from the history ([`index_rows`]). Idempotency keys are included, so retries
+//! are still deduplicated after a restore.
 
 mod check;
 mod decode;
@@ -29,46 +29,46 @@ use crate::{
     rows::{Table, index_key},
 };
 
-/// What every backup begins with.
+/// The first bytes of every backup.
 pub const MAGIC: &[u8; 16] = b"meshkit backup\n\0";
-/// The largest part. A chunk of rows ends with the row that fills it, and a row holds one revision at the most.
+/// Maximum size of a part. A chunk of rows ends with the row that fills it, and a row holds at most one revision.
 pub const PART_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// Bytes of rows after which a part is full.
+/// A part is full once its rows reach this many bytes.
 pub const ROWS_BYTES: usize = 512 * 1024;
 
 const LENGTH_BYTES: usize = 4;
 const CHECKSUM_BYTES: usize = 8;
 
-/// What a backup is of. Only the head row counts for who loads it; the rest says the same for who reads it.
+/// Describes a backup. Loading uses only the head row. The other fields repeat its contents for inspection.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header {
     /// The mesh.
     pub mesh: MeshId,
-    /// The cluster that it was read from.
+    /// The cluster that the backup was read from.
     pub cluster: ClusterId,
-    /// The last revision in it, and on which timeline.
+    /// The last revision in the backup, with its timeline.
     pub position: Position,
-    /// The mesh's fencing number.
+    /// The mesh's fencing epoch.
     pub epoch: Epoch,
-    /// The level that a program has to know to read it.
+    /// The feature level needed to read the backup.
     pub feature_level: u32,
-    /// The oldest revision whose history is in it.
+    /// The oldest revision whose history is included.
     pub floor: Revision,
-    /// The last command's times.
+    /// The timestamps of the last command.
     pub stamp: Stamp,
     /// The audit chain's hash.
     pub chain: Hash,
     /// The digest of the mesh state.
     pub digest: Hash,
-    /// The wall clock of the node that wrote it, ms since 1970.
+    /// Wall clock of the node that wrote the backup, in ms since 1970.
     pub created_wall_ms: u64,
-    /// [`State::head_row`], without the cluster's own partition.
+    /// [`State::head_row`], without the cluster partition.
     #[serde(with = "serde_bytes")]
     pub head: Vec<u8>,
 }
 
 impl Header {
-    /// The header of a backup of `state`; none where there is no mesh yet.
+    /// Builds the header for a backup of `state`. Returns `None` if the mesh is not initialized.
     #[must_use]
     pub fn of(state: &State, cluster: ClusterId, created_wall_ms: u64) -> Option<Self> {
         let record = state.mesh.mesh()?;
@@ -105,7 +105,7 @@ pub struct Row {
 }
 
 impl Row {
-    /// A row; none of a table that is not part of a backup.
+    /// Creates a row. Returns `None` if backups do not include the table.
     #[must_use]
     pub fn new(table: Table, key: Vec<u8>, value: Vec<u8>) -> Option<Self> {
         Some(Self {
@@ -115,20 +115,20 @@ impl Row {
         })
     }
 
-    /// Its table; none where this program does not know it.
+    /// Returns the row's table, or `None` if this build does not know it.
     #[must_use]
     pub fn table(&self) -> Option<Table> {
         TABLES.into_iter().find(|table| number(*table) == Some(self.table))
     }
 
-    /// About how many bytes it takes.
+    /// Returns the approximate encoded size, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.key.len() + self.value.len() + 8
     }
 }
 
-/// The tables in a backup, in the order in which they come.
+/// The tables in a backup, in file order.
 pub const TABLES: [Table; 2] = [Table::Records, Table::History];
 
 /// Number of a table in a backup. Never reused.
@@ -140,7 +140,7 @@ fn number(table: Table) -> Option<u8> {
     }
 }
 
-/// The keys in the index of changes ([`Table::Index`]) of what a history row says; values are empty.
+/// Returns the keys in the change index ([`Table::Index`]) for a history row. Their values are empty.
 ///
 /// # Errors
 /// The row does not decode.
@@ -151,12 +151,12 @@ pub fn index_rows(history: &[u8]) -> Result<Vec<Vec<u8>>, codec::Error> {
     Ok(changed.map(|(kind, id)| index_key(kind, &id, revision)).collect())
 }
 
-/// The end of a backup: without it, it is not whole.
+/// The trailer of a backup. A backup without it is incomplete.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct End {
-    /// How many rows there are.
+    /// Total number of rows.
     pub rows: u64,
-    /// How many bytes came before this part.
+    /// Number of bytes before this part.
     pub bytes: u64,
     /// The SHA-256 of these bytes.
     pub sha256: Hash,
@@ -165,10 +165,10 @@ pub struct End {
 /// A part of a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Part {
-    /// The first.
+    /// The first part.
     Header(Box<Header>),
-    /// In order of table and key.
+    /// Rows, ordered by table and key.
     Rows(Vec<Row>),
-    /// The last.
+    /// The last part.
     End(End),
 }

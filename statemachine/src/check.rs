@@ -1,18 +1,18 @@
-//! The checks that a command has to pass, one by one: what a dry run shows of them is what apply itself looked at.
+//! The checks that a command must pass. A dry run shows the same checks that apply makes.
 //!
-//! A handler states each of its rules with [`View::check`], which decides nothing by itself: it hands the rejection back
-//! where the check failed, and notes the check where somebody collects them. Committing collects nothing.
+//! A handler declares each rule with [`View::check`]. That function returns the rejection if the check failed, and
+//! records the check during a preview. A commit records no checks.
 
 use std::{cell::RefCell, fmt::Display};
 
 use crate::{Answer, Rejection, View, record::Approvers};
 
-/// A rule that commands are held to.
+/// A rule that commands must satisfy.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Rule {
-    /// What has to be so, in words: `the peer exists`.
+    /// The requirement in words: `the peer exists`.
     pub name: &'static str,
-    /// What a refusal by it is called: `not_found`.
+    /// The error code if the rule fails: `not_found`.
     pub code: &'static str,
 }
 
@@ -21,28 +21,28 @@ pub struct Rule {
 pub struct Check {
     /// The rule.
     pub rule: &'static Rule,
-    /// What was found, with its unit.
+    /// The measured value, with its unit.
     pub measured: String,
-    /// What it was held against, with its unit.
+    /// The limit that it was compared with, with its unit.
     pub limit: String,
-    /// Whether it is so.
+    /// True if the check passed.
     pub passed: bool,
 }
 
-/// Checks as they are made, for who asked to see them.
+/// Collects the checks of a preview.
 #[derive(Debug, Default)]
 pub struct Checks(RefCell<Vec<Check>>);
 
-/// What a command would come to, and why.
+/// The predicted result of a command, with its checks.
 #[derive(Debug)]
 pub struct Preview {
-    /// What would come of it.
+    /// The predicted result.
     pub answer: Answer,
     /// The checks that were made, in order; only the last may have failed.
     pub checks: Vec<Check>,
-    /// Rules of the command that were not looked at: one before them failed, or nothing would change.
+    /// Rules that were not evaluated, because an earlier one failed or the command would change nothing.
     pub not_made: Vec<&'static Rule>,
-    /// Who would have to agree before it takes effect.
+    /// The approvals needed before the command takes effect.
     pub approvers: Approvers,
 }
 
@@ -53,10 +53,10 @@ impl Checks {
 }
 
 impl View<'_> {
-    /// States one rule: what was `measured` against which `limit`, whether it `passed`, and how it refuses.
+    /// Declares one check: the `measured` value, its `limit`, the result, and the rejection to return on failure.
     ///
     /// # Errors
-    /// The rejection, where it did not pass.
+    /// Returns `rejection()` if the check did not pass.
     pub fn check(
         &self,
         rule: &'static Rule,
@@ -69,10 +69,10 @@ impl View<'_> {
         if passed { Ok(()) } else { Err(rejection()) }
     }
 
-    /// The same for a rule whose own code says what is wrong, if anything.
+    /// Declares a check whose result the caller has already computed.
     ///
     /// # Errors
-    /// What `checked` says.
+    /// Returns the error in `checked`.
     pub fn check_form(&self, rule: &'static Rule, checked: Result<(), Rejection>) -> Result<(), Rejection> {
         let (measured, limit) = checked.as_ref().err().map(Rejection::measure).unwrap_or_default();
         self.record_check(rule, measured, limit, checked.is_ok());
@@ -116,7 +116,7 @@ rules! {
     RECORD_ABSENT: "already_exists", "there is no such record yet";
     /// The request's fields.
     FORM: "invalid_argument", "every field has its form";
-    /// Verbs of a peer.
+    /// Peer commands.
     PEER_EXISTS: "not_found", "the peer exists";
     /// Cordon, uncordon, deregister.
     PEER_NOT_DRAINING: "peer_draining", "the peer is not being drained";
@@ -128,13 +128,13 @@ rules! {
     OPERATIONS_BELOW_LIMIT: "resource_exhausted", "there is room for one more running operation";
     /// Drain.
     ACTIVE_PEERS_LEFT: "active_peers_low", "enough peers of the cluster stay active";
-    /// Drain of several.
+    /// Multi-peer drain.
     SOMETHING_SELECTED: "nothing_selected", "the selector selects peers that can be drained";
-    /// Drain of several.
+    /// Multi-peer drain.
     SELECTION_BELOW_LIMIT: "selection_too_large", "not too many peers are selected";
-    /// Drain of several.
+    /// Multi-peer drain.
     SELECTION_AS_EXPECTED: "selection_changed", "exactly the expected peers are selected";
-    /// Verbs of an operation.
+    /// Operation commands.
     OPERATION_EXISTS: "not_found", "the operation exists";
     /// Cancel.
     OPERATION_RUNS: "operation_finished", "the operation runs";
@@ -142,13 +142,13 @@ rules! {
     OPERATION_REVERSIBLE: "namespace_busy", "the operation is not deleting a namespace";
     /// Approve.
     APPROVER_TOLD_APART: "approver_ambiguous", "the approver is surely another person";
-    /// Verbs of a cluster.
+    /// Cluster commands.
     CLUSTER_EXISTS: "not_found", "the cluster exists";
-    /// Apply of a cluster.
+    /// Applying a cluster descriptor.
     CLUSTERS_BELOW_LIMIT: "resource_exhausted", "there is room for one more cluster";
-    /// Verbs of a cluster.
+    /// Cluster commands.
     ACTIVE_CLUSTER_LEFT: "last_active_cluster", "another cluster is active";
-    /// Verbs of a cluster.
+    /// Cluster commands.
     CLUSTER_STEP_ALLOWED: "cluster_transition", "the cluster's state leads to the one asked for";
     /// Promote.
     CLUSTER_FOLLOWS: "replication_not_configured", "the cluster follows the active one";
@@ -168,7 +168,7 @@ rules! {
     REVISION_IS_THERE: "invalid_argument", "the revision is there";
     /// Compact.
     HISTORY_FREE: "history_in_use", "no retry may have to be answered from what goes";
-    /// Begin of a browser's session.
+    /// Beginning a browser session.
     SESSIONS_BELOW_LIMIT: "resource_exhausted", "there is room for one more session";
     /// Revoking credentials.
     REVOCATIONS_BELOW_LIMIT: "resource_exhausted", "there is room for one more revocation";
@@ -200,11 +200,11 @@ rules! {
     APPROVER_COUNTS: "approval_given", "the caller has not agreed to it yet";
     /// Drain.
     SHARDS_HAVE_A_PLACE: "no_eligible_peer", "another peer can take its shards";
-    /// Move. Shown where it is not so; refuses nothing by itself.
+    /// Move. Informational: shown if the target has never sent a heartbeat.
     SILENT_TARGET_NOTED: "target_unfit", "a peer that was never heard serves nothing of its own accord";
-    /// Drain. Shown where there are such shards; refuses nothing by itself.
+    /// Drain. Informational: shown if the peer has paused or disabled shards.
     HELD_SHARDS_NOTED: "peer_owns_shards", "shards that are paused or disabled are waited for";
-    /// Verbs of a namespace.
+    /// Namespace commands.
     NAMESPACE_EXISTS: "not_found", "the namespace exists";
     /// Create.
     NAMESPACES_BELOW_LIMIT: "resource_exhausted", "there is room for one more namespace";
@@ -218,7 +218,7 @@ rules! {
     MOVES_BELOW_CEILING: "moves_too_many", "no more shards move, beyond what has to, than may";
     /// Delete.
     NAMESPACE_UNUSED: "namespace_in_use", "every shard is disabled";
-    /// Verbs of a shard.
+    /// Shard commands.
     SHARD_EXISTS: "not_found", "the shard exists";
     /// Pause, resume, disable, enable.
     SHARD_STEP_ALLOWED: "shard_transition", "the shard's status leads to the one asked for";
@@ -240,15 +240,15 @@ rules! {
     WAITED_FOR: "not_waited_for", "the step waits for this peer";
     /// Acknowledging.
     TOKEN_IS_CURRENT: "stale_token", "the token is the shard's own";
-    /// Verbs of a plan.
+    /// Plan commands.
     PLAN_EXISTS: "not_found", "the plan exists";
-    /// Verbs of a plan.
+    /// Plan commands.
     PLAN_STEP_ALLOWED: "plan_transition", "the plan's state allows the request";
     /// Approving a plan.
     PLAN_FRESH: "plan_stale", "the plan has not expired, and its moves can still run";
     /// Starting a plan.
     NO_PLAN_EXECUTES: "plan_running", "no other plan is executing";
-    /// Making a plan.
+    /// Creating a plan.
     PLANS_BELOW_LIMIT: "resource_exhausted", "there is room for one more pending plan";
     /// Rolling a plan back.
     PLAN_CAN_BE_UNDONE: "nothing_to_roll_back", "a shard that the plan moved can return";

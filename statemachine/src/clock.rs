@@ -1,10 +1,10 @@
-//! Mesh time: the one clock that the replicated state may depend on.
+//! Mesh time: the only clock that the replicated state may depend on.
 //!
 //! A leader continues from the last committed mesh time with its monotonic clock, and slews towards its wall clock at a
-//! bounded rate. So a wall clock that jumps a year can neither expire nor freeze anything, while mesh time still ends
-//! up near wall time once clocks are right.
+//! bounded rate. A wall clock that jumps by a year therefore cannot expire or freeze anything. Mesh time still
+//! converges to wall time once the clocks are correct.
 
-/// For every second that passes, mesh time may gain or lose this many milliseconds to come nearer to wall time.
+/// Maximum slew of mesh time towards wall time, in ms per elapsed second.
 pub const SLEW_MS_PER_S: u64 = 100;
 
 /// A leader's mesh clock. Sans-IO: the caller reads the clocks.
@@ -23,7 +23,7 @@ impl MeshClock {
         Self { mesh_ms, monotonic_ms }
     }
 
-    /// Mesh time at a reading of both clocks. Never steps back.
+    /// Returns mesh time for a reading of both clocks. It never decreases.
     pub fn now(&mut self, monotonic_ms: u64, wall_ms: u64) -> u64 {
         let elapsed = monotonic_ms.saturating_sub(self.monotonic_ms);
         if elapsed == 0 {
@@ -42,7 +42,8 @@ impl MeshClock {
     }
 }
 
-/// Whole steps of slew that fall between two readings, so that many small readings slew as much as one large one.
+/// Counts the whole slew steps between two readings, so that the total slew does not depend on how often the clock is
+/// read.
 fn slew_bound(elapsed: u64, from_ms: u64, to_ms: u64) -> u64 {
     const STEP_MS: u64 = 1000 / SLEW_MS_PER_S;
     let steps = to_ms / STEP_MS - from_ms / STEP_MS;
@@ -56,7 +57,7 @@ mod tests {
     const YEAR_MS: u64 = 365 * 86_400_000;
 
     #[test]
-    fn a_jump_of_a_year_moves_mesh_time_by_the_slew_only() {
+    fn wall_clock_jump_moves_mesh_time_only_by_the_slew() {
         let start = 50 * YEAR_MS;
         for wall in [start - YEAR_MS, start + YEAR_MS] {
             let mut clock = MeshClock::take_over(start, 0, start);
@@ -72,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn it_settles_on_wall_time() {
+    fn mesh_time_converges_to_wall_time() {
         let start = 50 * YEAR_MS;
         let mut clock = MeshClock::take_over(start, 0, start + 1000);
         for tick in 1..=200 {
@@ -82,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn readings_do_not_multiply_the_slew() {
+    fn slew_is_independent_of_reading_frequency() {
         let start = 50 * YEAR_MS;
         let mut often = MeshClock::take_over(start, 0, start);
         (1..=10_000).for_each(|ms| {

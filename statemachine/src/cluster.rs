@@ -1,4 +1,5 @@
-//! The cluster partition: what belongs to one Raft group and never leaves it. Takes no revisions of the mesh.
+//! The cluster partition: state that is local to one Raft group and never replicated to other clusters. Its changes
+//! take no mesh revisions.
 
 use std::sync::Arc;
 
@@ -29,51 +30,51 @@ use crate::{
     rows::{RowChange, Table},
 };
 
-/// What a node runs.
+/// A node's description of itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeFacts {
     /// `https://host:port`
     pub api: String,
     /// `host:port`
     pub raft: String,
-    /// Version of its program.
+    /// The node's software version.
     pub version: String,
-    /// The highest level of behaviour that it can follow.
+    /// The highest feature level that the node supports.
     pub feature_level: u32,
-    /// The life of its data directory that it runs on.
+    /// The incarnation of the node's data directory.
     pub incarnation: Incarnation,
 }
 
-/// A life of a data directory: tells an old copy that is brought back, and a directory that was made anew.
+/// Identifies one process start on a data directory. Used to detect restored copies and recreated directories.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Incarnation {
-    /// Random id of the directory. One that was wiped and made anew has another.
+    /// Random id of the directory. A wiped and recreated directory gets a new one.
     pub directory: u128,
-    /// How many times a process has started on it. An old copy that is brought back is known by a smaller number.
+    /// Number of process starts on the directory. A restored old copy has a smaller number.
     pub boots: u64,
-    /// Drawn at random by the process. A copy that was started as often as its original is known by another number.
+    /// Random number drawn by the process. It distinguishes a copy that was started as often as its original.
     pub life: u64,
 }
 
-/// Why a life of a data directory cannot be what has become of the one that the cluster knows.
+/// The reason why an incarnation cannot succeed the one that the cluster knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stale {
-    /// It is a copy from before the known life began: fewer processes have started on it.
+    /// The directory is an old copy with fewer process starts.
     Older,
-    /// It is a copy from before the known life began, on which as many processes have started since.
+    /// The directory is an old copy that has since reached the same number of process starts.
     Forked,
-    /// It is another directory, and not a new one.
+    /// The directory is a different one, and it was not empty.
     Foreign,
 }
 
 impl Incarnation {
-    /// Whether a node may come with the life `shown` that the cluster knows by this one. `new` says that the process
-    /// that shows it began with an empty directory, so that nothing in it is taken for what the node once knew.
+    /// Checks that the incarnation `shown` may succeed this one. `new` means that the process started on an empty
+    /// directory, which holds no data that could be mistaken for the node's earlier state.
     ///
-    /// A directory of number 0 is that of a node that does not tell; it is believed.
+    /// Directory id 0 means that the node reports no incarnation. Such a node is accepted.
     ///
     /// # Errors
-    /// Why not.
+    /// The directory is an old copy, or belongs to another node.
     pub fn followed_by(&self, shown: &Self, new: bool) -> Result<(), Stale> {
         if self.directory == 0 || shown.directory == 0 {
             return Ok(());
@@ -89,16 +90,16 @@ impl Incarnation {
     }
 }
 
-/// What came of a change.
+/// The result of a cluster command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// It was made.
+    /// The change was applied.
     Applied,
-    /// Everything was so already.
+    /// The command changed nothing.
     Unchanged,
-    /// The node was removed, so nothing is kept of it.
+    /// The node was removed, so no data is stored for it.
     NodeRemoved,
-    /// The invitation is not good.
+    /// The invitation is invalid.
     NotInvited(InvitationRefused),
 }
 
@@ -134,69 +135,70 @@ enum Row {
 }
 
 impl ClusterState {
-    /// The cluster, once a node has described itself.
+    /// Returns the cluster's id, once a node has described itself.
     #[must_use]
     pub fn cluster(&self) -> Option<&ClusterId> {
         self.cluster.as_ref()
     }
 
-    /// What the nodes said of themselves.
+    /// Returns every node's description of itself.
     pub fn nodes(&self) -> impl Iterator<Item = (NodeId, &NodeFacts)> {
         self.nodes.iter().map(|(node, facts)| (*node, facts))
     }
 
-    /// What one node said of itself.
+    /// Returns one node's description of itself.
     #[must_use]
     pub fn node(&self, node: NodeId) -> Option<&NodeFacts> {
         self.nodes.get(&node)
     }
 
-    /// Whether a node was removed for good.
+    /// Returns true if the node was permanently removed.
     #[must_use]
     pub fn is_removed(&self, node: NodeId) -> bool {
         self.removed.contains(&node)
     }
 
-    /// The nodes that were removed for good.
+    /// Returns the permanently removed nodes.
     pub fn removed(&self) -> impl Iterator<Item = NodeId> {
         self.removed.iter().copied()
     }
 
-    /// Who was invited and is not a member yet, or joined by its invitation.
+    /// Returns the invitations, both unused and used.
     pub fn invitations(&self) -> impl Iterator<Item = (NodeId, &Invitation)> {
         self.invitations.iter().map(|(node, invitation)| (*node, invitation))
     }
 
-    /// What is wrong with which node, in order of node.
+    /// Returns the active alarms, ordered by node.
     pub fn alarms(&self) -> impl Iterator<Item = (NodeId, AlarmKind, &Alarm)> {
         self.alarms.iter().map(|((node, kind), alarm)| (*node, *kind, alarm))
     }
 
-    /// Whether an alarm is up.
+    /// Returns true if the alarm is active.
     #[must_use]
     pub fn has_alarm(&self, node: NodeId, kind: AlarmKind) -> bool {
         self.alarms.contains_key(&(node, kind))
     }
 
-    /// The key that a member proves itself by, once it has told.
+    /// Returns the key that a member authenticates with, once it has reported one.
     #[must_use]
     pub fn key(&self, node: NodeId) -> Option<&KnownKey> {
         self.keys.get(&node)
     }
 
-    /// The keys that members prove themselves by.
+    /// Returns the current key of every member.
     pub fn keys(&self) -> impl Iterator<Item = (NodeId, &MemberKey)> {
         self.keys.iter().map(|(node, key)| (*node, &key.current))
     }
 
-    /// Returns true if a member may prove itself by this key: no other key has replaced it. A simulated node shows none.
+    /// Returns true if a member may authenticate with this key, because no other key has replaced it. A simulated node
+    /// presents no key.
     #[must_use]
     pub fn admits_key(&self, node: NodeId, shown: Option<MemberKey>) -> bool {
         let current = self.keys.get(&node);
         current.zip(shown).is_none_or(|(current, shown)| current.admits(&shown))
     }
 
-    /// Head of the partition's own audit chain, and its length.
+    /// Returns the head hash and the length of the partition's audit chain.
     #[must_use]
     pub fn audit_head(&self) -> (Hash, u64) {
         (self.chain, self.sequence)
@@ -209,9 +211,9 @@ impl ClusterState {
         rows.push(put(audit_key(self.sequence), &Row::Audit(command.clone(), self.chain)));
     }
 
-    /// Takes a stored row back in, at start.
+    /// Loads a stored row at startup.
     ///
-    /// `replayed` is what the partition's audit entries alone come to, for [`ClusterState::is_as_replayed`].
+    /// `replayed` accumulates the state that the audit entries alone produce, for [`ClusterState::is_as_replayed`].
     pub(crate) fn load(&mut self, value: &[u8], replayed: &mut Self) -> Result<(), codec::Error> {
         match codec::decode::<Row>(Format::Cluster, value)? {
             Row::Cluster(cluster) => self.cluster = Some(cluster),
@@ -240,8 +242,8 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Whether the stored rows are what the stored audit entries come to: the partition has no digest, and its chain
-    /// covers every change.
+    /// Returns true if the stored rows equal the result of replaying the stored audit entries. The partition has no
+    /// digest, but its chain covers every change.
     pub(crate) fn is_as_replayed(&self, replayed: &Self) -> bool {
         let Self {
             cluster,
@@ -270,7 +272,7 @@ impl ClusterState {
     }
 }
 
-/// Key in [`Table::Cluster`] of an entry of the partition's own audit chain; the first has the number 1.
+/// Returns the key in [`Table::Cluster`] of an entry of the partition's audit chain. Sequence numbers start at 1.
 #[must_use]
 pub fn audit_key(sequence: u64) -> Vec<u8> {
     let mut key = vec![b'a'];
@@ -278,7 +280,7 @@ pub fn audit_key(sequence: u64) -> Vec<u8> {
     key
 }
 
-/// The chain's hash after the entry that a row of [`audit_key`] holds.
+/// Returns the chain's hash after the entry in a row of [`audit_key`].
 ///
 /// # Errors
 /// The row does not decode.
@@ -324,7 +326,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn copies_and_other_directories_are_told_from_what_the_cluster_knows() {
+    fn incarnation_check_rejects_copies_and_foreign_directories() {
         let life = |directory, boots, life| Incarnation { directory, boots, life };
         let known = life(7, 3, 30);
         for (shown, new, verdict) in [

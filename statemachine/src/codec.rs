@@ -1,9 +1,9 @@
-//! The one codec of everything that is stored or replicated: `[format][version][payload]`.
+//! The codec for everything that is stored or replicated: `[format][version][payload]`.
 //!
-//! The payload is bincode 2 (<https://docs.rs/bincode/2.0.1>) over serde, which carries no type information; the frame
-//! is what keeps one kind of record from decoding silently as another. Decoding is strict: an unknown format or
-//! version, a payload above the limit and a single byte too many are errors. bincode is used nowhere else, so that it
-//! can be replaced here (docs/adr/0003).
+//! The payload is bincode 2 (<https://docs.rs/bincode/2.0.1>) over serde, which carries no type information. The frame
+//! prevents one kind of record from silently decoding as another. Decoding is strict: an unknown format or version, an
+//! oversized payload and trailing bytes are errors. No other module uses bincode, so it can be replaced here
+//! (docs/adr/0003).
 //!
 //! `codec/format.rs` holds the table of formats, and of the versions that are read and written.
 
@@ -19,21 +19,21 @@ pub use self::format::Format;
 /// The largest payload that is decoded, in bytes. Bounds what a corrupt length can allocate.
 pub const PAYLOAD_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// Why bytes are not what they should be.
+/// A decoding error.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// Fewer than the two bytes of the frame.
+    /// The input is shorter than the two-byte frame header.
     #[error("{0} bytes are too few for a frame")]
     Short(usize),
-    /// The frame holds something else.
+    /// The frame has another format.
     #[error("the frame holds format {found}, expected {expected:?}")]
     Format {
-        /// What was asked for.
+        /// The expected format.
         expected: Format,
         /// The first byte.
         found: u8,
     },
-    /// The version is one that only another release reads. The bytes themselves may be whole.
+    /// Only another release reads this version. The bytes may be intact.
     #[error("{}", format.unknown(*found))]
     Version {
         /// The format.
@@ -46,7 +46,7 @@ pub enum Error {
     Payload {
         /// The format.
         format: Format,
-        /// What bincode says.
+        /// The decoder's error message.
         why: String,
     },
 }
@@ -55,19 +55,19 @@ fn config() -> Configuration<LittleEndian, Varint, Limit<PAYLOAD_BYTES_MAX>> {
     bincode::config::standard().with_limit::<PAYLOAD_BYTES_MAX>()
 }
 
-/// Encodes a value with its frame, so that programs of every feature level read it.
+/// Encodes a value with its frame, in a version that every feature level can read.
 ///
-/// Every type that is encoded in this workspace is plain data whose serialization cannot fail; should one ever
-/// fail, the frame comes back without a payload, which no decoder accepts.
+/// All encoded types in this workspace are plain data whose serialization cannot fail. If it did fail, the result would
+/// be a frame without a payload, which no decoder accepts.
 #[must_use]
 pub fn encode<T: Serialize + ?Sized>(format: Format, value: &T) -> Vec<u8> {
     encode_at(1, format, value)
 }
 
-/// Encodes a value with its frame, so that programs of a feature level and of later ones read it.
+/// Encodes a value with its frame, in a version that `level` and later feature levels can read.
 #[must_use]
 pub fn encode_at<T: Serialize + ?Sized>(level: u32, format: Format, value: &T) -> Vec<u8> {
-    // Room for the usual value: growing the buffer costs more than encoding does.
+    // Preallocate for a typical value: growing the buffer costs more than encoding does.
     let mut bytes = Vec::with_capacity(match format {
         Format::Unit => 2048,
         Format::Entry | Format::Record => 768,
@@ -77,7 +77,7 @@ pub fn encode_at<T: Serialize + ?Sized>(level: u32, format: Format, value: &T) -
     bytes
 }
 
-/// Appends the frame of a value to `bytes`, as [`encode_at`] makes it.
+/// Appends a value's frame to `bytes`, encoded as by [`encode_at`].
 pub fn encode_into<T: Serialize + ?Sized>(level: u32, format: Format, value: &T, bytes: &mut Vec<u8>) {
     let (version, later) = format.split_at(level);
     bytes.extend_from_slice(&[format.byte(), version]);
@@ -93,10 +93,10 @@ pub fn encode_into<T: Serialize + ?Sized>(level: u32, format: Format, value: &T,
     }
 }
 
-/// Decodes a frame, whole.
+/// Decodes a complete frame.
 ///
 /// # Errors
-/// The bytes are of another format or of an unknown version, do not decode, or go on after the value.
+/// The frame has another format or an unknown version, does not decode, or has trailing bytes.
 pub fn decode<T: DeserializeOwned>(format: Format, bytes: &[u8]) -> Result<T, Error> {
     let payload = payload(format, bytes)?;
     let wrong = |why: String| Error::Payload { format, why };
@@ -108,8 +108,8 @@ pub fn decode<T: DeserializeOwned>(format: Format, bytes: &[u8]) -> Result<T, Er
     Ok(value)
 }
 
-/// The number of the variant that a frame of an enum begins with. None where the frame is of another format or version, or
-/// ends before it.
+/// Returns the variant index of an encoded enum. Returns `None` if the frame has another format or an unknown version,
+/// or is too short.
 #[must_use]
 pub fn variant(format: Format, bytes: &[u8]) -> Option<u32> {
     let payload = payload(format, bytes).ok()?;
@@ -178,7 +178,7 @@ mod tests {
 
     /// Records have a second version in unit tests: see `PLANTED` in `format.rs`.
     #[test]
-    fn a_version_is_written_from_its_feature_level_on_and_every_version_is_read() {
+    fn feature_level_selects_written_version_and_all_versions_decode() {
         let value = (7_u64, "x".to_owned());
         let (first, second) = (
             encode_at(2, Format::Record, &value),
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_version_is_refused_with_what_to_do() {
+    fn unknown_version_error_includes_advice() {
         let refused = |version: u8| {
             let mut bytes = encode(Format::Record, &7_u64);
             bytes[1] = version;

@@ -1,7 +1,7 @@
-//! Everything that can be asked of a mesh: one command, one handler, one table.
+//! The table of all mesh commands, and the trait that their handlers implement.
 //!
-//! To add a mutation: write `handlers/<verb>.rs` with the command's fields and its [`Handler`], and add its name at the
-//! end of the table below. The pipeline in `apply.rs` is not edited (docs/adding-a-command.md).
+//! To add a mutation, write `handlers/<verb>.rs` with the command's fields and its [`Handler`]. Then append its name to
+//! the table below. The pipeline in `apply.rs` needs no change (docs/adding-a-command.md).
 
 use serde::{Deserialize, Serialize};
 
@@ -26,15 +26,16 @@ use crate::{
     record::{Approvers, Kind},
 };
 
-/// What a command means to do, before it is known whether it may.
+/// Validates a command and computes its effects.
 pub trait Handler {
-    /// Its name in the audit trail: `peers.drain`.
+    /// Returns the action's name in the audit trail: `peers.drain`.
     fn action(&self) -> &'static str;
 
-    /// The record whose ETag `If-Match` speaks of, and which the audit trail names.
+    /// Returns the record that `If-Match` applies to and that the audit trail names.
     fn target(&self) -> Option<(Kind, String)>;
 
-    /// The first feature level at which it may be proposed: below it, there may be nodes that cannot read it.
+    /// Returns the lowest feature level at which the command may be proposed. Below it, some nodes may be unable to
+    /// decode it.
     fn level(&self) -> u32 {
         1
     }
@@ -44,7 +45,7 @@ pub trait Handler {
         None
     }
 
-    /// Who has to agree to it beside whoever asks, by the rules as they are now.
+    /// Returns the approvals that the current rules require, in addition to the requester.
     fn approvers(&self, mesh: &MeshState) -> Approvers {
         protection::approvers(mesh, self.action())
     }
@@ -54,77 +55,77 @@ pub trait Handler {
         false
     }
 
-    /// Returns true if another member may carry it to the leader with no more than its own word for who asks. Such a
-    /// command takes rights away, or only adds to the audit trail.
+    /// Returns true if a member may forward the command to the leader without proof of the requester's identity. Such a
+    /// command only removes rights or adds to the audit trail.
     fn is_carried(&self) -> bool {
         false
     }
 
-    /// What the audit trail names where there is no one record to name: `peers/zone=a`.
+    /// Returns the audit target of a command that has no single target record: `peers/zone=a`.
     fn subject(&self) -> String {
         String::new()
     }
 
-    /// The rules that [`Handler::validate`] states, in the order in which it looks at them.
+    /// Returns the rules that [`Handler::validate`] checks, in order.
     fn rules(&self) -> &'static [&'static Rule] {
         &[]
     }
 
-    /// Decides. Reads the state, changes nothing, and needs nothing else: the same view gives the same answer on
-    /// every node.
+    /// Computes the command's effects without changing the state. It depends only on the view, so every node gets the
+    /// same result.
     ///
     /// # Errors
-    /// Why it may not be done.
+    /// Returns the rejection if the command is not allowed.
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection>;
 }
 
-/// What a handler may look at.
+/// The inputs of a handler.
 pub struct View<'a> {
-    /// The mesh as it is before the command.
+    /// The mesh state before the command.
     pub mesh: &'a MeshState,
     /// The position that the command takes.
     pub position: Position,
-    /// The leader's clocks; mesh time is the one that apply settled on.
+    /// The leader's clocks. Apply has adjusted the mesh time so that it never decreases.
     pub stamp: Stamp,
-    /// Who asks, and why.
+    /// The requester and the reason.
     pub origin: &'a Origin,
-    /// Where somebody wants to see the checks.
+    /// Collects the checks during a preview.
     pub checks: Option<&'a Checks>,
 }
 
-/// What a command does. Versions and times of the records are stamped by apply.
+/// The effects of a command. Apply stamps the records' versions and times.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Effects {
-    /// Records to put in place.
+    /// Records to insert or replace.
     pub puts: Vec<Record>,
-    /// Records to take away.
+    /// Records to delete.
     pub deletes: Vec<(Kind, String)>,
-    /// What to tell observers.
+    /// Events for watchers.
     pub events: Vec<Event>,
 }
 
 impl Effects {
-    /// Everything is as asked already.
+    /// Returns empty effects, for a command that changes nothing.
     #[must_use]
     pub fn unchanged() -> Self {
         Self::default()
     }
 
-    /// Puts a record in place.
+    /// Inserts or replaces a record.
     #[must_use]
     pub fn put(mut self, record: Record) -> Self {
         self.puts.push(record);
         self
     }
 
-    /// Takes a record away.
+    /// Deletes a record.
     #[must_use]
     pub fn delete(mut self, kind: Kind, id: impl Into<String>) -> Self {
         self.deletes.push((kind, id.into()));
         self
     }
 
-    /// Both: first these, then the others.
+    /// Appends other effects to these.
     #[must_use]
     pub fn and(mut self, more: Self) -> Self {
         self.puts.extend(more.puts);
@@ -133,7 +134,7 @@ impl Effects {
         self
     }
 
-    /// Tells observers.
+    /// Emits an event.
     #[must_use]
     pub fn event(mut self, event: Event) -> Self {
         self.events.push(event);
@@ -143,7 +144,7 @@ impl Effects {
 
 macro_rules! table {
     ($($(#[$only:meta])* $name:ident),* $(,)?) => {
-        /// Everything that can be asked of a mesh. The order is part of the encoding: add at the end, remove nothing.
+        /// A mesh command. The variant order is part of the encoding: append new variants, and never remove one.
         #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
         pub enum Command {
             $(
@@ -154,7 +155,7 @@ macro_rules! table {
         }
 
         impl Command {
-            /// The command's handler.
+            /// Returns the command's handler.
             #[must_use]
             pub fn handler(&self) -> &dyn Handler {
                 match self {

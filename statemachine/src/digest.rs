@@ -1,8 +1,8 @@
-//! A digest of a set of rows that is kept up to date in constant time.
+//! An incremental digest of a set of rows, updated in constant time.
 //!
-//! The digest is the sum, modulo 2²⁵⁶, of the SHA-256 of every row: an additive multiset hash (Bellare and Micciancio,
-//! "A New Paradigm for Collision-Free Hashing", 1997). It finds corruption and divergence; it is not meant to withstand
-//! someone who chooses rows to collide, which the audit chain is for.
+//! The digest is the sum, modulo 2²⁵⁶, of the SHA-256 of every row. This is an additive multiset hash (Bellare and
+//! Micciancio, "A New Paradigm for Collision-Free Hashing", 1997). It detects corruption and divergence. It does not
+//! resist an attacker who chooses colliding rows; the audit chain does.
 
 use sha2::{Digest as _, Sha256};
 
@@ -14,7 +14,7 @@ pub struct Digest {
     limbs: [u64; 4],
 }
 
-/// The hash of one row.
+/// Hashes one row.
 #[must_use]
 pub fn row_hash(key: &[u8], value: &[u8]) -> Hash {
     let mut hasher = Sha256::new();
@@ -44,7 +44,7 @@ impl Digest {
         }
     }
 
-    /// Takes a row away.
+    /// Removes a row.
     pub fn remove(&mut self, row: Hash) {
         let mut borrow = false;
         for (sum, limb) in self.limbs.iter_mut().zip(limbs(row)) {
@@ -55,7 +55,7 @@ impl Digest {
         }
     }
 
-    /// The digest of these rows with this history behind them.
+    /// Returns the digest of the rows, combined with the position and the audit chain's hash.
     #[must_use]
     pub fn finish(&self, position: Position, chain: Hash) -> Hash {
         let mut hasher = Sha256::new();
@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn order_does_not_matter_and_removal_undoes() {
+    fn digest_ignores_order_and_remove_undoes_add() {
         let rows = [row_hash(b"a", b"1"), row_hash(b"b", b"2"), Hash([0xff; 32])];
         let mut forward = Digest::default();
         let mut backward = Digest::default();
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_and_values_do_not_run_together() {
+    fn row_hash_separates_key_from_value() {
         assert_ne!(row_hash(b"ab", b"c"), row_hash(b"a", b"bc"));
     }
 }

@@ -1,4 +1,4 @@
-//! What goes through the log.
+//! Log entries and their parts.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,7 +9,7 @@ use crate::{Command, Hash, NodeId, Revision, TimelineId, cluster, seed};
 pub enum Entry {
     /// A command of the active cluster: apply runs its handler.
     Command(Box<Proposal>),
-    /// What another cluster's apply decided: apply repeats the result and runs no handler.
+    /// A unit that another cluster decided. Apply copies the result and runs no handler.
     Replicated(Replicated),
     /// A change of this cluster's own partition. Takes no revision.
     Cluster(cluster::Command),
@@ -20,8 +20,8 @@ pub enum Entry {
 }
 
 impl Entry {
-    /// The feature level that a program has to know to apply it. Beginning at a level, or raising it, takes that level:
-    /// what comes after may be of it.
+    /// Returns the feature level needed to apply the entry. Initializing at a level, or raising to it, needs that
+    /// level, because later entries may use it.
     #[must_use]
     pub fn level(&self) -> u32 {
         match self {
@@ -70,16 +70,16 @@ pub enum BatchItem {
     },
 }
 
-/// A command with everything that apply may know about it.
+/// A command with all the context that apply may use.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proposal {
     /// The leader's clocks when it proposed.
     pub stamp: Stamp,
-    /// Who asks, and why.
+    /// The requester and the reason.
     pub origin: Origin,
-    /// What must hold for the command to take effect.
+    /// The command's preconditions.
     pub conditions: Conditions,
-    /// What to do.
+    /// The command.
     pub command: Command,
 }
 
@@ -93,14 +93,14 @@ impl Proposal {
     }
 }
 
-/// A command that has not been given its times yet: what a node hands to the leader loop of consensus.
+/// A command without timestamps, as a node submits it to the Raft leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Request {
-    /// Who asks, and why.
+    /// The requester and the reason.
     pub origin: Origin,
-    /// What must hold for the command to take effect.
+    /// The command's preconditions.
     pub conditions: Conditions,
-    /// What to do.
+    /// The command.
     pub command: Command,
 }
 
@@ -120,18 +120,18 @@ impl Request {
 /// The leader's clocks when it proposed.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stamp {
-    /// Mesh time, in ms. Never steps back; apply takes the larger of this and what it has.
+    /// Mesh time, in ms. It never decreases: apply uses the larger of this value and the state's.
     pub mesh_time_ms: u64,
-    /// Wall clock, ms since 1970. For people.
+    /// Wall clock, in ms since 1970. For display.
     pub wall_ms: u64,
 }
 
-/// Who asks, and why.
+/// The requester of a command, and the request's context.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Origin {
     /// Subject after binding: `alice`, `system:drain`.
     pub actor: String,
-    /// Why, in the actor's words.
+    /// The reason that the actor gave.
     pub reason: String,
     /// The change ticket.
     pub ticket: String,
@@ -148,12 +148,12 @@ pub struct Origin {
 }
 
 impl Origin {
-    /// The longest reason, in bytes.
+    /// Maximum length of a reason, in bytes.
     pub const REASON_BYTES_MAX: usize = 1024;
-    /// The longest ticket, in bytes.
+    /// Maximum length of a ticket, in bytes.
     pub const TICKET_BYTES_MAX: usize = 128;
 
-    /// The origin of a command that a node's own loop proposes.
+    /// Creates the origin of a command that a node's background task proposes.
     #[must_use]
     pub fn system(name: &str, node: NodeId, received_wall_ms: u64) -> Self {
         Self {
@@ -166,7 +166,7 @@ impl Origin {
     }
 }
 
-/// An idempotency key and what it was used for.
+/// An idempotency key with the hash of its request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Idempotency {
     /// Opaque, at most [`Idempotency::KEY_BYTES_MAX`] bytes.
@@ -176,22 +176,22 @@ pub struct Idempotency {
 }
 
 impl Idempotency {
-    /// The longest key, in bytes.
+    /// Maximum length of a key, in bytes.
     pub const KEY_BYTES_MAX: usize = 64;
 }
 
-/// What must hold for a command to take effect.
+/// Preconditions of a command.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Conditions {
-    /// The target's current ETag has to be this; `*` asks only that the target exists.
+    /// The target must have this ETag. `*` requires only that the target exists.
     pub if_match: Option<String>,
     /// The target must not exist (`If-None-Match: *`).
     pub if_absent: bool,
-    /// The mesh has to be at this revision, as a dry run named it.
+    /// The mesh must be at this revision, as returned by a dry run.
     pub if_revision: Option<Revision>,
 }
 
-/// A unit of another cluster, as it was decided there.
+/// A unit that another cluster decided.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replicated {
     /// The canonical bytes of the [`crate::Unit`].
@@ -201,34 +201,34 @@ pub struct Replicated {
     pub chain: Hash,
 }
 
-/// Why a replicated unit was not taken. The stream has to be mended; nothing was changed.
+/// The reason why a replicated unit was rejected. The state is unchanged, and the stream must be repaired.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum ReplicationRefused {
-    /// Units are missing between what is here and what came.
-    #[error("a gap: revision {expected} is next, {found} came")]
+    /// Units are missing between the local history and the received unit.
+    #[error("a gap in the history: expected revision {expected}, received {found}")]
     Gap {
         /// The next revision.
         expected: Revision,
-        /// What came.
+        /// The received revision.
         found: Revision,
     },
-    /// What came does not follow what is here.
+    /// The received unit does not continue the local history.
     #[error("the history diverged: {found} does not follow timeline {expected} at revision {at}")]
     Diverged {
-        /// The timeline here.
+        /// The local timeline.
         expected: TimelineId,
-        /// The timeline that the unit says it follows.
+        /// The timeline of the unit's parent.
         found: TimelineId,
-        /// The last revision here.
+        /// The last local revision.
         at: Revision,
     },
     /// The bytes do not decode, or do not hash to the chain.
     #[error("the unit is damaged: {0}")]
     Damaged(String),
-    /// The active cluster takes no units from others.
+    /// The active cluster accepts no replicated units.
     #[error("this cluster is active")]
     Active,
-    /// The unit leads to another state here than at its origin. The cluster must be seeded again.
+    /// The unit produces a different state here than at its origin. The cluster must be seeded again.
     #[error("the digest after revision {revision} differs from the origin's")]
     DigestDiffers {
         /// The unit's revision.

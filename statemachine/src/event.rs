@@ -1,4 +1,4 @@
-//! What happened, in the past tense, for observers.
+//! Events that commands emit for watchers.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,10 +11,10 @@ use crate::{
     },
 };
 
-/// What happened. The records themselves are in the changes of the same unit.
+/// An event. The affected records are in the changes of the same unit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Event {
-    /// The mesh began.
+    /// The mesh was initialized.
     MeshInitialized {
         /// Its name.
         mesh: MeshId,
@@ -27,49 +27,49 @@ pub enum Event {
     PeerPatched(PeerId),
     /// A peer was removed.
     PeerDeregistered(PeerId),
-    /// A peer takes no new work.
+    /// A peer was cordoned, and accepts no new work.
     PeerCordoned(PeerId),
-    /// A peer takes new work again.
+    /// A peer was uncordoned, and accepts new work again.
     PeerUncordoned(PeerId),
-    /// Work is being moved off a peer.
+    /// A peer began to drain.
     PeerDrainStarted(PeerId),
-    /// A peer holds nothing any more.
+    /// A peer finished draining.
     PeerDrained(PeerId),
     /// A drain was undone.
     PeerUndrained(PeerId),
-    /// Work began.
+    /// An operation started.
     OperationStarted(OperationId),
-    /// A step of it was finished.
+    /// An operation finished a step.
     OperationAdvanced {
-        /// Which.
+        /// The operation.
         operation: OperationId,
         /// The step that was finished, from 0.
         step: u32,
     },
-    /// Work ended.
+    /// An operation ended.
     OperationFinished {
-        /// Which.
+        /// The operation.
         operation: OperationId,
-        /// How.
+        /// Its final state.
         state: OperationState,
     },
     /// The audit chain was signed.
     AuditCheckpointed {
-        /// Up to where.
+        /// The signed revision.
         revision: Revision,
-        /// The chain's hash there.
+        /// The chain's hash at that revision.
         hash: Hash,
-        /// By whom.
+        /// The signing node.
         node: NodeId,
     },
     /// A cluster's descriptor was written.
     ClusterDescribed(ClusterId),
     /// Settings changed.
     ConfigChanged {
-        /// Which.
+        /// Their names.
         names: Vec<String>,
     },
-    /// The level of behaviour was raised.
+    /// The feature level was raised.
     FeatureLevelRaised(u32),
     /// History below a revision is no longer kept.
     HistoryCompacted {
@@ -80,86 +80,86 @@ pub enum Event {
     RequestsRefused {
         /// Each refusal that is recorded.
         refusals: Vec<Refusal>,
-        /// How many more there were of the same principal.
+        /// Number of further refusals of the same principal that were not recorded.
         suppressed: u64,
     },
-    /// The mesh was restored from a backup: its history goes on on this timeline.
+    /// The mesh was restored from a backup, and continues on this timeline.
     MeshRestored(Timeline),
-    /// The mesh goes on on this timeline after a majority of its cluster's nodes was lost.
+    /// The mesh was recovered after its cluster lost a majority of nodes, and continues on this timeline.
     MeshRecovered(Timeline),
-    /// Somebody takes the whole mesh away as a file.
+    /// A client started a backup of the mesh.
     BackupStarted {
-        /// The node that it is read from.
+        /// The node that serves the backup.
         node: NodeId,
     },
-    /// A request waits for a second person.
+    /// A request was staged for approval.
     ApprovalRequested(ApprovalId),
-    /// Somebody agreed to it.
+    /// An approver approved a staged request.
     ApprovalGiven {
-        /// Which.
+        /// The request.
         approval: ApprovalId,
-        /// Who.
+        /// The approver.
         actor: String,
     },
-    /// It waits no more.
+    /// A staged request is no longer pending.
     ApprovalEnded {
-        /// Which.
+        /// The request.
         approval: ApprovalId,
-        /// How it ended.
+        /// Its final state.
         state: ApprovalState,
     },
-    /// A namespace was made; its shards follow.
+    /// A namespace was created. Its shards are created afterwards.
     NamespaceCreated(NamespaceId),
     /// A namespace has all its shards.
     NamespaceReady(NamespaceId),
-    /// What its moves are held to changed.
+    /// A namespace's configuration changed.
     NamespaceChanged(NamespaceId),
-    /// A namespace is gone, with all its shards.
+    /// A namespace was deleted, with all its shards.
     NamespaceDeleted(NamespaceId),
-    /// What may be done with a shard changed.
+    /// A shard was paused, resumed, disabled or enabled.
     ShardHeld {
-        /// Which.
+        /// The shard.
         shard: ShardId,
-        /// What it is now.
+        /// Its new status.
         status: ShardStatus,
     },
-    /// A shard is on its way to another owner.
+    /// A shard began to move to another owner.
     ShardMoveBegun {
-        /// Which.
+        /// The shard.
         shard: ShardId,
-        /// Where it goes.
+        /// The target peer.
         to: PeerId,
     },
-    /// A move is at its next step.
+    /// A move advanced to its next step.
     ShardMoveAdvanced {
-        /// Which shard.
+        /// The shard.
         shard: ShardId,
         /// The step that began.
         step: MoveStep,
     },
-    /// A move was given up: the shard stays with its owner.
+    /// A move was aborted. The shard stays with its owner.
     ShardMoveGivenUp {
-        /// Which shard.
+        /// The shard.
         shard: ShardId,
-        /// Where it was going.
+        /// The move's target peer.
         to: PeerId,
     },
-    /// A shard has another owner.
+    /// A shard changed its owner.
     ShardMoved {
-        /// Which.
+        /// The shard.
         shard: ShardId,
-        /// Who owned it.
+        /// The previous owner.
         from: Option<PeerId>,
-        /// Who owns it.
+        /// The new owner.
         to: PeerId,
-        /// Its epoch from now on.
+        /// The shard's new epoch.
         epoch: u64,
     },
-    /// A peer is seen otherwise than before.
+    /// A peer's health changed.
     PeerObserved {
-        /// Which.
+        /// The peer.
         peer: PeerId,
-        /// How.
+        /// Its new health.
         health: Health,
     },
     /// A rebalance plan was made.
@@ -223,7 +223,7 @@ pub struct Refusal {
     pub actor: String,
     /// `peers.drain`
     pub action: String,
-    /// `peer/p1`; empty where there is none.
+    /// `peer/p1`, or empty if the request has no target.
     pub target: String,
     /// The error code.
     pub code: String,

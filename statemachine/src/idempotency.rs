@@ -1,4 +1,5 @@
-//! Which requests were answered, and where, so that a retry is answered the same and never applied twice.
+//! The idempotency table. It maps request keys to revisions, so that a retry gets the original result and is never
+//! applied twice.
 
 mod key;
 
@@ -15,7 +16,7 @@ use crate::{
     rows::{self, IdempotencyRow},
 };
 
-/// Who has asked. One for all entries of a principal, and half as wide as an `Arc<str>` in each of them.
+/// A principal's name, shared by all its entries. The pointer is half the size of an `Arc<str>`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Principal(Arc<Box<str>>);
 
@@ -25,8 +26,8 @@ impl Borrow<str> for Principal {
     }
 }
 
-/// One remembered request. There are as many as writes in a minute, so each is held once, both orders point at it, and
-/// what follows from the rest is not kept: with its counts it takes 96 bytes.
+/// One stored request. The table holds a minute's worth of writes, so both indexes share each entry, and derivable data
+/// is omitted. With its reference counts, an entry takes 96 bytes.
 #[derive(Debug)]
 struct Entry {
     principal: Principal,
@@ -47,7 +48,7 @@ impl Entry {
         }
     }
 
-    /// The row that it is stored as: key and value.
+    /// Returns the key and value of the entry's stored row.
     fn row(&self) -> (Vec<u8>, Vec<u8>) {
         let row = IdempotencyRow {
             principal: self.principal.0.to_string(),
@@ -63,7 +64,7 @@ impl Entry {
     }
 }
 
-/// An entry among those of its principal, in order of key.
+/// Orders a principal's entries by key.
 #[derive(Debug, Clone)]
 struct ByKey(Arc<Entry>);
 
@@ -79,7 +80,7 @@ impl Ord for ByKey {
     }
 }
 
-/// An entry in order of expiry. A revision adds at most one entry, so it makes the expiry unique.
+/// Orders entries by expiry. A revision adds at most one entry, so it breaks ties.
 #[derive(Debug, Clone)]
 struct ByExpiry(Arc<Entry>);
 
@@ -90,7 +91,7 @@ impl Ord for ByExpiry {
     }
 }
 
-/// What follows from the order.
+/// Derives `PartialOrd`, `PartialEq` and `Eq` from `Ord`.
 macro_rules! ordered {
     ($name:ident) => {
         impl PartialOrd for $name {
@@ -112,33 +113,33 @@ macro_rules! ordered {
 ordered!(ByKey);
 ordered!(ByExpiry);
 
-/// The table; scope is (principal, key). Cheap to clone.
+/// The idempotency table, keyed by principal and key. Cheap to clone.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct Table {
-    // No principal is without entries.
+    // Contains no empty sets.
     by_principal: OrdMap<Principal, OrdSet<ByKey>>,
     by_expiry: OrdSet<ByExpiry>,
 }
 
-/// What the table says of a request.
+/// The result of looking up a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// Not seen; to be remembered until this mesh time.
+    /// The request is new. Keep its key until this mesh time.
     New { expires_ms: u64 },
-    /// Answered before.
+    /// The request was already processed at this revision.
     Seen(Revision),
-    /// Refused.
+    /// The request is rejected.
     Refused(Rejection),
 }
 
-/// A row that came or went, with its hash for the digest.
+/// An inserted or deleted row, with its hash for the digest.
 pub(crate) struct RowUpdate {
     pub key: Vec<u8>,
     pub value: Option<Vec<u8>>,
     pub hash: Hash,
 }
 
-/// Entries that one command removes at the most, so that apply stays short. Each command adds at most one.
+/// Maximum number of entries that one command removes, so that apply stays fast. Each command adds at most one.
 const EXPIRED_PER_COMMAND_MAX: usize = 64;
 
 impl Table {
@@ -147,7 +148,7 @@ impl Table {
         self.get(principal, key).map(|entry| (entry.request, entry.revision))
     }
 
-    /// Judges a request at a mesh time.
+    /// Classifies a request at a mesh time.
     pub fn judge(&self, principal: &str, given: &Idempotency, now_ms: u64, settings: &Settings) -> Verdict {
         if let Some(entry) = self
             .get(principal, &given.key)
@@ -163,14 +164,14 @@ impl Table {
         }
         let ttl_ms = settings.idempotency_ulid_ttl_ms;
         let expires_ms = match Key::new(&given.key).ulid_ms() {
-            // As old as what may have been forgotten: whether it was answered cannot be told any more.
+            // A key of this age may have expired from the table, so a retry cannot be told from a new request.
             Some(made_ms) if made_ms.saturating_add(ttl_ms) <= now_ms => {
                 let age_ms = now_ms.saturating_sub(made_ms);
                 return Verdict::Refused(Rejection::IdempotencyKeyExpired { age_ms, ttl_ms });
             }
-            // Kept until it is refused for its age; a clock that is ahead must not make it forgotten before that.
+            // Keep the key until it would be rejected for its age, even if the client's clock is ahead.
             Some(made_ms) if made_ms <= now_ms.saturating_add(ttl_ms) => made_ms.max(now_ms).saturating_add(ttl_ms),
-            // From the far future: its time says nothing, so it is like any other key.
+            // A timestamp far in the future is meaningless, so treat the key like one that is not a ULID.
             Some(_) | None => now_ms.saturating_add(settings.idempotency_key_ttl_ms),
         };
         let own = self.by_principal.get(principal).map_or(0, |own| own.len() as u64);
@@ -185,7 +186,7 @@ impl Table {
         Verdict::New { expires_ms }
     }
 
-    /// Remembers a request.
+    /// Stores a request's key.
     pub fn insert(
         &mut self,
         principal: &str,
@@ -194,7 +195,7 @@ impl Table {
         expires_ms: u64,
     ) -> Vec<RowUpdate> {
         let mut updates = Vec::with_capacity(2);
-        // An expired entry of the same key may still be there.
+        // An expired entry with the same key may still exist.
         if let Some(expired) = self.get(principal, &given.key).cloned() {
             updates.push(self.remove(&expired));
         }
@@ -214,7 +215,7 @@ impl Table {
         updates
     }
 
-    /// Forgets what has expired, a bounded number at a time.
+    /// Removes a bounded number of expired entries.
     pub fn expire(&mut self, now_ms: u64) -> Vec<RowUpdate> {
         let mut updates = Vec::new();
         while updates.len() < EXPIRED_PER_COMMAND_MAX {
@@ -227,15 +228,15 @@ impl Table {
         updates
     }
 
-    /// Takes a stored row back in, at start.
+    /// Loads a stored row at startup.
     pub fn load(&mut self, key: &[u8], value: &[u8]) -> Result<Hash, codec::Error> {
         let row: IdempotencyRow = codec::decode(Format::Idempotency, value)?;
         self.put(row);
         Ok(row_hash(key, value))
     }
 
-    /// Shows every entry as the row that it is stored as, key and value, until `visit` answers false; answers whether all
-    /// were shown.
+    /// Calls `visit` with the key and value of each entry's row, until it returns false. Returns true if all rows were
+    /// visited.
     pub fn rows(&self, mut visit: impl FnMut(&[u8], &[u8]) -> bool) -> bool {
         self.by_principal.values().flatten().all(|ByKey(entry)| {
             let (key, value) = entry.row();
@@ -243,7 +244,7 @@ impl Table {
         })
     }
 
-    /// How many entries there are.
+    /// Returns the number of entries.
     pub fn len(&self) -> usize {
         self.by_expiry.len()
     }
@@ -294,7 +295,7 @@ mod tests {
     const ULID: &str = "00000YGJ00ABCDEFGHJKMNPQRS";
 
     #[test]
-    fn a_ulid_is_never_forgotten_before_it_is_refused() {
+    fn ulid_key_is_kept_until_it_is_rejected_as_expired() {
         let settings = Settings::default();
         let made = Key::new(ULID).ulid_ms().unwrap();
         for ahead in [0, 1, 30_000, 59_999, 60_000] {
@@ -341,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cap_refuses_and_never_evicts() {
+    fn full_table_rejects_new_keys_and_never_evicts() {
         let settings = Settings {
             idempotency_keys_per_principal_max: 2,
             ..Settings::default()

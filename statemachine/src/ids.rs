@@ -1,13 +1,13 @@
-//! Newtype ids. Each parses from what people write and refuses everything else with the reason.
+//! Newtype ids. Each parses from text, and rejects invalid input with a reason.
 
 use std::{borrow::Borrow, fmt, str::FromStr, sync::Arc};
 
 use serde::{Deserialize, Deserializer, Serialize};
 
-/// The longest id, in bytes.
+/// Maximum length of an id, in bytes.
 pub const ID_BYTES_MAX: usize = 64;
 
-/// Why a text is not an id.
+/// The error for text that is not a valid id.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "`{shown}` is not a valid id: 1 to 64 characters of a-z, 0-9, `.`, `_`, `-`, starting and ending with a letter or digit"
@@ -49,13 +49,13 @@ macro_rules! text_id {
             /// Parses an id.
             ///
             /// # Errors
-            /// The text does not have the form of an id.
+            /// The text is not a valid id.
             pub fn new(text: &str) -> Result<Self, InvalidId> {
                 check(text)?;
                 Ok(Self(text.into()))
             }
 
-            /// The id as text.
+            /// Returns the id as text.
             #[must_use]
             pub fn as_str(&self) -> &str {
                 &self.0
@@ -87,7 +87,7 @@ macro_rules! text_id {
             }
         }
 
-        // Decoding checks the form again: bytes from disk or the wire are input.
+        // Decoding validates the id again, because bytes from disk or the network are untrusted.
         impl<'de> Deserialize<'de> for $name {
             fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
                 let text = String::deserialize(deserializer)?;
@@ -119,7 +119,7 @@ text_id! {
     NamespaceId
 }
 text_id! {
-    /// A request that waits, or waited, for a second person.
+    /// A request that was staged for approval.
     ApprovalId
 }
 text_id! {
@@ -156,7 +156,7 @@ impl ApprovalId {
         }
     }
 
-    /// The id of a request that was staged at a position: unique across timelines, and sorted by revision.
+    /// Returns the id of a request staged at a position: unique across timelines, and sorted by revision.
     #[must_use]
     pub fn at(position: crate::Position) -> Self {
         let short = position.timeline.0 >> 104;
@@ -165,21 +165,21 @@ impl ApprovalId {
 }
 
 impl NamespaceId {
-    /// What sorts before every id, to begin a range with; not an id itself.
+    /// Returns a range bound that sorts before every id. It is not a valid id.
     pub(crate) fn least() -> Self {
         Self("".into())
     }
 }
 
 impl OperationId {
-    /// The id of an operation that is made at a position: unique across timelines, and sorted by revision.
+    /// Returns the id of an operation created at a position: unique across timelines, and sorted by revision.
     #[must_use]
     pub fn at(position: crate::Position) -> Self {
         let short = position.timeline.0 >> 104;
         Self(format!("op-{:012}-{short:06x}", position.revision.0).into())
     }
 
-    /// The id of the n-th among several operations that are made at one position.
+    /// Returns the id of the n-th of several operations created at one position.
     #[must_use]
     pub fn nth(position: crate::Position, n: usize) -> Self {
         let first = Self::at(position);
@@ -214,16 +214,16 @@ number! {
     NodeId
 }
 number! {
-    /// A command's place in the mesh's history; unique within a timeline, from 1.
+    /// A command's sequence number in the mesh's history; unique within a timeline, from 1.
     Revision
 }
 number! {
-    /// The mesh's fencing number. It only grows.
+    /// The mesh's fencing epoch. It only increases.
     Epoch
 }
 
 impl Revision {
-    /// The revision after this one.
+    /// Returns the next revision.
     #[must_use]
     pub fn next(self) -> Self {
         Self(self.0.saturating_add(1))
@@ -287,7 +287,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_have_one_form() {
+    fn id_syntax_is_validated() {
         for good in ["a", "p1", "a.b-c_d9", &"x".repeat(64)] {
             assert_eq!(PeerId::new(good).unwrap().as_str(), good);
         }
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn hashes_parse_back() {
+    fn hash_round_trips_through_hex() {
         let hash = Hash([0xa5; 32]);
         assert_eq!(Hash::parse(&hash.to_string()), Some(hash));
         assert_eq!(Hash::parse("zz"), None);

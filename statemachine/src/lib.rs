@@ -1,10 +1,10 @@
 //! The replicated state machine of a mesh.
 //!
-//! Owns what the mesh knows and every rule about it: records, commands, rejections, events, the audit chain, the
-//! idempotency table, the digest, planners, and the one codec of what is stored or replicated.
+//! This crate defines the mesh's state and all rules about it. That includes records, commands, rejections, events, the
+//! audit chain, the idempotency table, the digest, planners and the storage codec.
 //!
-//! Deliberately has no IO, no clock, no randomness, no floats, no unordered maps and no tasks: the same entries in the
-//! same order give the same state on every node. Knows no wire format but its own codec, and nothing of Raft.
+//! It must not contain IO, clocks, randomness, floats, unordered maps or tasks. The same entries in the same order must
+//! produce the same state on every node. It depends on neither Raft nor any wire format but its own codec.
 //!
 //! Start reading at [`command`], then [`apply`].
 

@@ -1,4 +1,4 @@
-//! Where in the mesh's history something is.
+//! Positions in the mesh's history.
 
 use std::fmt;
 
@@ -23,14 +23,13 @@ impl fmt::Display for Position {
 
 /// The position of a record's last change, as an opaque token for clients.
 ///
-/// Since it names the timeline, a record that was deleted and made again, or that lives on after a fork or a
-/// restore, never has an ETag that it had before.
+/// It includes the timeline, so a record never repeats an ETag after it is recreated, or after a fork or a restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Etag(pub Position);
 
 impl fmt::Display for Etag {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Digit by digit: a page has a thousand of them, and the formatter takes its time over numbers.
+        // Write the digits by hand: a page has a thousand ETags, and the standard number formatter is slow.
         const DIGITS: &[u8; 16] = b"0123456789abcdef";
         let (timeline, revision) = (self.0.timeline.0, self.0.revision.0);
         let mut text = [b'-'; 32 + 1 + 16];
@@ -51,12 +50,12 @@ impl fmt::Display for Etag {
     }
 }
 
-/// A line of history: minted by `init`, each promotion and each restore.
+/// A branch of the mesh's history. `init`, each promotion and each restore create one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Timeline {
     /// Random, 128 bits.
     pub id: TimelineId,
-    /// The mesh's fencing number while this timeline is written.
+    /// The mesh's fencing epoch on this timeline.
     pub epoch: Epoch,
     /// The timeline that it forked from.
     pub parent: Option<TimelineId>,

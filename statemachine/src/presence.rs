@@ -1,19 +1,20 @@
-//! Who is there: what a leader makes of heartbeats, and of their absence.
+//! Failure detection: the leader derives peer health from heartbeats.
 //!
-//! Soft state of one leader, without IO: the caller says what time it is and what came in, and proposes what comes out. Only
-//! the transitions are replicated ([`crate::ObservePeers`]), each with its mesh time, so that another leader goes on from
-//! there and elections postpone nothing, however many there are.
+//! This is soft state of one leader, without IO. The caller supplies the time and the heartbeats, and proposes the
+//! resulting transitions. Only health transitions are replicated ([`crate::ObservePeers`]), each with its mesh time. A
+//! new leader continues from them, so elections never postpone a verdict.
 //!
-//! A peer may serve while it holds a lease. A heartbeat renews it only after leadership was confirmed, and only while the peer
-//! counts as alive and nothing is under way that says otherwise; the peer counts it from when it sent the heartbeat. So
-//! whoever is suspected at mesh time `t` has stopped by `t` + lease + drift, whoever leads, and is then declared dead.
+//! A peer may serve while it holds a lease. A heartbeat renews the lease only after leadership is confirmed, and only
+//! if the peer is alive with no suspicion pending. The peer measures the lease from when it sent the heartbeat. A peer
+//! that is suspected at mesh time `t` has therefore stopped by `t` + lease + drift, under any leader. It is then
+//! declared dead.
 //!
-//! Where too many are silent at once, that is put off, since it is more likely the network, and until those that were silent
-//! have had time to be heard again: they do not come back all in one moment. Not of peers that are on their way out: their
-//! silence is expected, so it says nothing of the network, and what they own is to go elsewhere anyway.
+//! If too many peers are silent at once, the network is the likelier cause, so none is declared dead. This lasts until
+//! the silent peers have had time to reconnect, because they do not all return at once. Draining and leaving peers are
+//! exempt: their silence is expected, and their shards must move anyway.
 //!
-//! Where the history was cut off and goes on from an earlier place, leases may be out that it knows nothing of: none is given,
-//! and nobody is declared dead, until the longest of them is over.
+//! After the history is forked at an earlier revision, leases may exist that it does not record. No lease is granted
+//! and no peer is declared dead until the longest possible lease has expired.
 
 mod census;
 mod replaced;
@@ -33,29 +34,29 @@ use crate::{
     record::{Health, Settings, ShardId},
 };
 
-/// The most figures that a peer says of itself.
+/// Maximum number of telemetry values in a report.
 pub const TELEMETRY_MAX: usize = 32;
-/// The longest name of such a figure, in bytes.
+/// Maximum length of a telemetry name, in bytes.
 pub const TELEMETRY_NAME_BYTES_MAX: usize = 64;
 
-/// By what periods peers are judged; all in ms of mesh time.
+/// The parameters of failure detection. All durations are in ms of mesh time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Terms {
-    /// How long a peer may serve after it sent a heartbeat that was answered.
+    /// Lease duration, measured from when the peer sent a heartbeat that got a response.
     pub lease_ms: u64,
-    /// How long a peer may be silent before it is suspected.
+    /// Duration of silence after which a peer is suspected.
     pub suspect_after_ms: u64,
-    /// By how much clocks may run apart during a lease.
+    /// Maximum clock drift during a lease.
     pub drift_ms: u64,
-    /// How many heartbeats in a row, none of them late, make a suspected or dead peer alive again.
+    /// Number of consecutive timely heartbeats that make a suspect or dead peer alive again.
     pub steady_beats: u32,
-    /// If more than this share of the peers that were there is silent at once, in percent, nobody is declared dead but those
-    /// on their way out.
+    /// The mass-silence threshold, in percent of the alive and suspect peers. Above it, only draining and leaving peers
+    /// are declared dead.
     pub silent_percent_max: u64,
 }
 
 impl Terms {
-    /// As the mesh is set.
+    /// Reads the parameters from the mesh's settings.
     #[must_use]
     pub fn of(settings: &Settings) -> Self {
         Self {
@@ -67,21 +68,21 @@ impl Terms {
         }
     }
 
-    /// How long after the last heartbeat by which a lease of `lease_ms` was given nobody serves by it any more, in ms of mesh
-    /// time, which may run ahead by the slew.
+    /// Returns the mesh time, in ms, after which a lease of `lease_ms` has certainly expired. It allows for clock
+    /// drift, and for mesh time running ahead by the slew.
     #[must_use]
     pub fn over_ms(&self, lease_ms: u64) -> u64 {
         let real_ms = lease_ms.saturating_add(self.drift_ms);
         real_ms.saturating_add(real_ms.saturating_mul(SLEW_MS_PER_S).div_ceil(1_000))
     }
 
-    /// From one heartbeat to the next: several fit into a lease, and before a peer is late.
+    /// Returns the heartbeat interval. Several intervals fit into a lease, and into the suspicion timeout.
     #[must_use]
     pub fn beat_every_ms(&self) -> u64 {
         (self.lease_ms / 4).min(self.suspect_after_ms / 3).max(1)
     }
 
-    /// The same for a peer that is not alive yet: it is not kept waiting for long.
+    /// Returns the shorter heartbeat interval for a peer that is not alive yet, so that it becomes alive quickly.
     #[must_use]
     pub fn beat_soonest_ms(&self) -> u64 {
         (self.beat_every_ms() / 4).max(1)
@@ -94,13 +95,13 @@ impl Default for Terms {
     }
 }
 
-/// How a peer is, in its own words.
+/// A peer's self-reported condition.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Condition {
-    /// It serves.
+    /// It is serving.
     #[default]
     Ready,
-    /// It asks to be given nothing more.
+    /// It requests no additional shards.
     Busy,
     /// It is about to stop, so its lease is not renewed.
     Leaving,
@@ -128,20 +129,20 @@ pub struct HotShard {
     pub load: u64,
 }
 
-/// What a peer says of itself with a heartbeat.
+/// The data that a peer reports with a heartbeat.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Report {
-    /// How it is.
+    /// Its condition.
     pub condition: Condition,
-    /// What it can carry, in its own unit.
+    /// Its capacity, in a unit of its choice.
     pub capacity: u64,
-    /// What it carries, in the same unit.
+    /// Its load, in the same unit.
     pub load: u64,
     /// Its heaviest shards; at most [`HOTTEST_MAX`].
     pub hottest: Vec<HotShard>,
-    /// At most [`TELEMETRY_MAX`] figures.
+    /// At most [`TELEMETRY_MAX`] values.
     pub telemetry: BTreeMap<String, u64>,
-    /// The revision that its view of its shards is at.
+    /// The revision of the peer's view of its shards.
     pub seen_revision: Revision,
     /// The clusters that it can connect to.
     pub reachable_clusters: Vec<ClusterId>,
@@ -149,51 +150,51 @@ pub struct Report {
     pub unreachable_clusters: Vec<ClusterId>,
 }
 
-/// What is to be replicated, and what keeps the rest from it.
+/// The result of evaluating all peers.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Findings {
-    /// Which peer, how it was seen, and how it is.
+    /// Health transitions to replicate: the peer, its previous health and its new health.
     pub seen: Vec<(PeerId, Health, Health)>,
-    /// Too many are silent at once for all of them to be dead: of those that stay, nobody is declared so.
+    /// Set if too many peers are silent at once. Only draining and leaving peers are then declared dead.
     pub mass_silence: Option<MassSilence>,
 }
 
-/// Leases that may still be good.
+/// Bounds on leases that may still be valid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Out {
-    /// The longest that any leader may have given: shortening the term shortens none that was given.
+    /// The longest lease that any leader may have granted. Lowering the setting does not shorten granted leases.
     pub longest_ms: u64,
-    /// When the history was last cut off, in mesh time: what followed there may have given leases as well.
+    /// Mesh time of the last fork. The discarded history may have granted leases too.
     pub forked_ms: Option<u64>,
 }
 
-/// What one leader has heard.
+/// One leader's table of heartbeats.
 #[derive(Debug)]
 pub struct Table {
     terms: Terms,
     out: Out,
-    /// When this leader began to listen: nobody is suspected before it has had time to hear of them.
+    /// Mesh time at which this leader took over. It suspects no peer before a full timeout has passed since then.
     since_ms: u64,
     heard: Reports,
-    /// Peers about to be suspected: it was proposed, and what came of that is not known yet. The mesh time that it was
-    /// proposed at counts, so none of them gets a lease after it.
-    accused: BTreeSet<PeerId>,
+    /// Peers whose suspicion was proposed, with an unknown result. The suspicion would date from the proposal, so these
+    /// peers get no further lease.
+    pending_suspects: BTreeSet<PeerId>,
 }
 
-/// What was heard of a peer.
+/// A peer's heartbeat state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Heard {
-    /// When, in mesh time.
+    /// Mesh time of the latest heartbeat.
     pub last_ms: u64,
-    /// What it said.
+    /// The latest report.
     pub report: Report,
     /// Mesh time of its first heartbeat to this leader, or of its first after it was about to stop.
     pub ready_since_ms: u64,
     /// True if `ready_since_ms` is a return after it was about to stop.
     pub returned: bool,
-    /// Heartbeats in a row, none of them late. Of those that come faster than a peer is ever told to send them, one counts.
+    /// Number of consecutive timely heartbeats. Heartbeats that arrive faster than the shortest interval count as one.
     steady: u32,
-    /// When the last of them came in, in mesh time.
+    /// Mesh time of the last counted heartbeat.
     counted_ms: u64,
     /// The sender's [`Known::joined`].
     joined: Option<Revision>,
@@ -219,7 +220,7 @@ impl Heard {
 pub type Reports = BTreeMap<PeerId, Arc<Heard>>;
 
 impl Table {
-    /// Of a leader that begins now.
+    /// Creates the table of a leader that takes over now.
     #[must_use]
     pub fn new(terms: Terms, now_ms: u64) -> Self {
         Self {
@@ -230,11 +231,11 @@ impl Table {
             },
             since_ms: now_ms,
             heard: BTreeMap::new(),
-            accused: BTreeSet::new(),
+            pending_suspects: BTreeSet::new(),
         }
     }
 
-    /// Goes by other terms from now on, with those leases of before.
+    /// Replaces the parameters, given the bounds on leases granted earlier.
     pub fn set_terms(&mut self, terms: Terms, out: Out) {
         self.terms = terms;
         self.out = Out {
@@ -243,15 +244,17 @@ impl Table {
         };
     }
 
-    /// By what peers are judged.
+    /// Returns the parameters of failure detection.
     #[must_use]
     pub fn terms(&self) -> Terms {
         self.terms
     }
 
-    /// Takes a heartbeat that came in at `received_ms`, after leadership was confirmed since. `known` is how the state has
-    /// the peer that this confirmation covers. Answers for how long the peer may serve, counted from when it sent it: 0
-    /// until it counts as alive, once it is about to stop, and while leases may be out of a history that was cut off.
+    /// Records a heartbeat that arrived at `received_ms`. The caller must have confirmed leadership since then, and
+    /// `known` must come from the state that the confirmation covers.
+    ///
+    /// Returns the lease duration, measured from when the peer sent the heartbeat. It is 0 if the peer is not alive or
+    /// is leaving, and while leases from a discarded history may still be valid.
     pub fn beat(&mut self, peer: &PeerId, known: Known, received_ms: u64, report: Report) -> u64 {
         let leaving = report.condition == Condition::Leaving;
         let before = self.heard.get(peer);
@@ -296,14 +299,14 @@ impl Table {
         let over = self
             .out
             .forked_ms
-            .is_none_or(|forked_ms| self.is_over(forked_ms, received_ms));
+            .is_none_or(|forked_ms| self.leases_expired(forked_ms, received_ms));
         match known.health {
-            Health::Alive if over && !leaving && !self.accused.contains(peer) => self.terms.lease_ms,
+            Health::Alive if over && !leaving && !self.pending_suspects.contains(peer) => self.terms.lease_ms,
             Health::Alive | Health::Unknown | Health::Suspect | Health::Dead => 0,
         }
     }
 
-    /// What was heard of a peer, if anything.
+    /// Returns a peer's heartbeat state, if this leader has received one.
     #[must_use]
     pub fn heard(&self, peer: &PeerId) -> Option<&Heard> {
         self.heard.get(peer).map(|heard| &**heard)
@@ -318,11 +321,11 @@ impl Table {
     /// Forgets peers that are no longer registered.
     pub fn retain(&mut self, is_there: impl Fn(&PeerId) -> bool) {
         self.heard.retain(|peer, _| is_there(peer));
-        self.accused.retain(|peer| is_there(peer));
+        self.pending_suspects.retain(|peer| is_there(peer));
     }
 
-    /// What follows from the time, for all registered peers as the replicated state sees them. Whoever is to be suspected
-    /// gets no lease from here on, until [`Table::settled`] or the state says what became of it.
+    /// Computes the health transitions that are due, given the replicated state of all registered peers. A peer that is
+    /// to be suspected gets no further lease until [`Table::settled`] or the state resolves the proposal.
     #[must_use]
     pub fn judge<'a>(&mut self, now_ms: u64, known: impl Iterator<Item = (&'a PeerId, Known)>) -> Findings {
         let mut findings = Findings::default();
@@ -336,7 +339,7 @@ impl Table {
             let back = !quiet && known.may_serve && self.is_steady(peer);
             let going = known.going || self.is_leaving(peer);
             if known.health != Health::Alive {
-                self.accused.remove(peer);
+                self.pending_suspects.remove(peer);
             }
             match known.health {
                 Health::Alive | Health::Suspect if !going => {
@@ -348,8 +351,8 @@ impl Table {
             }
             match known.health {
                 Health::Alive => {
-                    if quiet || self.accused.contains(peer) {
-                        self.accused.insert(peer.clone());
+                    if quiet || self.pending_suspects.contains(peer) {
+                        self.pending_suspects.insert(peer.clone());
                         findings.seen.push((peer.clone(), Health::Alive, Health::Suspect));
                     }
                 }
@@ -373,7 +376,7 @@ impl Table {
         }
         let found = |silent| MassSilence::found(silent, there, self.terms.silent_percent_max);
         let spares = over.iter().any(|(going, _)| !going);
-        // Those that have just been heard again count for as long as there is somebody who would be dead otherwise.
+        // Peers that have just returned still count as silent while another peer would otherwise be declared dead.
         findings.mass_silence = found(silent).or_else(|| found(silent + back_again).filter(|_| spares));
         let held_back = findings.mass_silence.is_some();
         let dead = over.into_iter().filter(|(going, _)| *going || !held_back);
@@ -385,22 +388,22 @@ impl Table {
     #[must_use]
     pub fn lease_expired(&self, peer: &PeerId, known: Known, now_ms: u64) -> bool {
         let since_ms = known.since_ms.max(self.out.forked_ms.unwrap_or_default());
-        known.health == Health::Suspect && self.is_silent(peer, known, now_ms) && self.is_over(since_ms, now_ms)
+        known.health == Health::Suspect && self.is_silent(peer, known, now_ms) && self.leases_expired(since_ms, now_ms)
     }
 
-    /// What was proposed of these peers has become of whatever it could: the state says how they are.
+    /// Marks the proposals about these peers as resolved, so that the replicated state decides their health again.
     pub fn settled<'a>(&mut self, peers: impl Iterator<Item = &'a PeerId>) {
         for peer in peers {
-            self.accused.remove(peer);
+            self.pending_suspects.remove(peer);
         }
     }
 
-    /// Whether nobody serves any more by a lease that was given up to `since_ms`.
-    fn is_over(&self, since_ms: u64, now_ms: u64) -> bool {
+    /// Returns true if every lease granted up to `since_ms` has expired.
+    fn leases_expired(&self, since_ms: u64, now_ms: u64) -> bool {
         now_ms.saturating_sub(since_ms) >= self.terms.over_ms(self.out.longest_ms)
     }
 
-    /// Whether a peer that is heard was silent until so shortly ago that others may still be on their way back.
+    /// Returns true if a responding peer was silent so recently that others may still be reconnecting.
     fn was_silent(&self, known: Known, now_ms: u64) -> bool {
         match known.health {
             Health::Suspect => true,
@@ -409,8 +412,8 @@ impl Table {
         }
     }
 
-    /// Whether a peer has been silent for too long, as far as this leader can tell. Of one that is suspected already a
-    /// leader before has found it: then there is no new term, or leaders that do not last would put it off for ever.
+    /// Returns true if a peer has been silent for too long, as far as this leader knows. The timeout does not restart
+    /// for a peer that is already suspect. Otherwise a series of short-lived leaders would postpone its death forever.
     fn is_silent(&self, peer: &PeerId, known: Known, now_ms: u64) -> bool {
         let last_ms = match (self.heard.get(peer), known.health) {
             (Some(heard), _) => heard.last_ms,
@@ -421,7 +424,7 @@ impl Table {
         now_ms.saturating_sub(last_ms) >= self.terms.suspect_after_ms
     }
 
-    /// Whether the last that a peer said is that it is about to stop.
+    /// Returns true if a peer's latest report says that it is about to stop.
     fn is_leaving(&self, peer: &PeerId) -> bool {
         let heard = self.heard.get(peer);
         heard.is_some_and(|heard| heard.report.condition.is_stopping())

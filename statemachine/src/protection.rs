@@ -1,21 +1,22 @@
-//! Approval rules: which of them an action, or a change of settings, falls under.
+//! Maps actions and setting changes to the approval rules that cover them.
 //!
-//! A rule `approvals.<action>` protects what that action does. The same effect can often be reached by another way, and then
-//! that way falls under the rule too: the strictest counts. To add an action, give it a rule in
-//! [`record::config`](crate::record::Settings), name the rules of what else it can do in [`ALSO`], or say in [`FREE`] why
-//! it needs no approval. A test checks every action of the contract.
+//! A rule `approvals.<action>` protects the effect of that action. Any other action with the same effect falls under
+//! the rule too, and the strictest rule applies. A new action needs a rule in
+//! [`record::config`](crate::record::Settings), a row in [`ALSO`], or a justification in [`FREE`]. A test checks every
+//! action of the contract.
 
 use crate::{
     MeshState,
     record::{Approvers, DEFINITIONS, Overrides, SettingUnit},
 };
 
-/// The feature level from which on the rows that are marked with it count.
+/// The feature level from which the rows marked with this constant apply.
 pub(crate) const SINCE: u32 = 3;
 
-/// Actions that can do what a rule of another name protects: action, rule, and the feature level from which on it counts.
+/// Actions that can have the effect that another rule protects: the action, the rule, and the first feature level at
+/// which it applies.
 const ALSO: &[(&str, &str, u32)] = &[
-    // Force is never under less than the plain variant.
+    // A forced action never needs fewer approvals than the plain one.
     ("peers.drain_forced", "peers.drain", 2),
     ("peers.drain_many", "peers.drain", 2),
     ("peers.drain_many_forced", "peers.drain", 2),
@@ -24,12 +25,12 @@ const ALSO: &[(&str, &str, u32)] = &[
     ("namespaces.delete_forced", "namespaces.delete", SINCE),
     // A namespace whose shards are all disabled is deleted without force.
     ("shards.disable", "namespaces.delete_forced", SINCE),
-    // A reshaping moves shards to where the request says; the policy sets how many.
+    // A reshape moves shards to a placement of the requester's choice, and the policy limits how many.
     ("namespaces.reshape", "shards.move", SINCE),
     ("namespaces.set_policy", "namespaces.reshape", SINCE),
     // A plan moves shards.
     ("rebalance.execute", "shards.move", SINCE),
-    // Going back sets earlier values, and the same values can be set by hand.
+    // A rollback sets earlier values, and the same values can be set by hand.
     ("config.rollback", "config.set", SINCE),
     ("config.set", "config.rollback", SINCE),
     // A failback promotes one cluster and demotes another.
@@ -79,31 +80,31 @@ pub const FREE: &[(&str, &str)] = &[
     ("shards.acknowledge", "is a peer's word for itself"),
 ];
 
-/// A change of a setting's value.
+/// The direction in which a setting's value changes.
 #[derive(Clone, Copy)]
-enum Towards {
+enum Direction {
     Less,
     More,
-    /// As [`Towards::Less`], for settings whose 0 stands for no limit.
+    /// Like [`Direction::Less`], for settings in which 0 means unlimited.
     Shorter,
 }
 
-/// Settings that can do what a rule protects, once they are changed this way. From feature level 3 on.
-const SETTINGS: &[(&str, Towards, &str)] = &[
+/// Settings that can have a protected effect if they change in the given direction. Applies from feature level 3.
+const SETTINGS: &[(&str, Direction, &str)] = &[
     // The leader compacts older history without approval.
-    ("retention.history", Towards::Shorter, "history.compact"),
-    ("retention.history_revisions", Towards::Shorter, "history.compact"),
+    ("retention.history", Direction::Shorter, "history.compact"),
+    ("retention.history_revisions", Direction::Shorter, "history.compact"),
     // A peer that is declared dead loses its shards, as by a forced drain.
-    ("presence.lease", Towards::Less, "peers.drain_forced"),
-    ("presence.suspect_after", Towards::Less, "peers.drain_forced"),
-    ("presence.drift", Towards::Less, "peers.drain_forced"),
-    ("presence.silent_percent", Towards::More, "peers.drain_forced"),
+    ("presence.lease", Direction::Less, "peers.drain_forced"),
+    ("presence.suspect_after", Direction::Less, "peers.drain_forced"),
+    ("presence.drift", Direction::Less, "peers.drain_forced"),
+    ("presence.silent_percent", Direction::More, "peers.drain_forced"),
     // In mode `auto` the controller starts plans without approval.
-    ("rebalance.mode", Towards::More, "rebalance.execute"),
-    ("rebalance.newcomers", Towards::More, "rebalance.execute"),
+    ("rebalance.mode", Direction::More, "rebalance.execute"),
+    ("rebalance.newcomers", Direction::More, "rebalance.execute"),
 ];
 
-impl Towards {
+impl Direction {
     fn holds(self, now: u64, then: u64) -> bool {
         match self {
             Self::Less => then < now,
@@ -124,8 +125,8 @@ pub fn approvers(mesh: &MeshState, action: &str) -> Approvers {
         .fold(settings.approvers(action, level), Approvers::max)
 }
 
-/// Returns the approvers that a change of settings needs, beside those of the rule for changing settings. `after`: the
-/// overrides after the change.
+/// Returns the approvers that a change of settings needs, in addition to the rule for changing settings. `after` holds
+/// the overrides after the change.
 pub(crate) fn approvers_of_settings(mesh: &MeshState, after: &Overrides) -> Approvers {
     let value = |name: &str, default: u64| after.get(name).copied().unwrap_or(default);
     let changed = |name: &str| {
@@ -135,13 +136,13 @@ pub(crate) fn approvers_of_settings(mesh: &MeshState, after: &Overrides) -> Appr
             value(definition.stored(), definition.default),
         ))
     };
-    // Changing the rules falls under the rules that are made laxer.
+    // Relaxing an approval rule needs the approvers of that rule.
     let rules = DEFINITIONS.iter().filter(|rule| rule.unit == SettingUnit::Approvers);
     let weakened = rules.filter_map(|rule| {
         let (now, then) = changed(rule.name)?;
         (then < now).then_some(Approvers::of(now))
     });
-    let protects = |(name, towards, rule): &(&str, Towards, &str)| {
+    let protects = |(name, towards, rule): &(&str, Direction, &str)| {
         let (now, then) = changed(name)?;
         towards.holds(now, then).then(|| approvers(mesh, rule))
     };
@@ -178,9 +179,9 @@ pub fn is_protected(action: &str) -> bool {
 mod tests {
     use super::*;
 
-    /// Settings that reach no protected effect. A new setting is added here, or to [`SETTINGS`].
+    /// Settings that have no protected effect. Add each new setting here or to [`SETTINGS`].
     const HARMLESS: &[&str] = &[
-        // More of anything takes nothing away, and less refuses what is new.
+        // Raising a limit removes nothing, and lowering it only rejects new requests.
         "limits.peers",
         "limits.clusters",
         "limits.operations_running",
@@ -199,13 +200,13 @@ mod tests {
         "limits.operations",
         "limits.approvals",
         "join.forget_after",
-        // For how long a retry is known.
+        // These set how long retries are deduplicated.
         "retention.idempotency_ulid",
         "retention.idempotency_key",
-        // Which nodes lead, and vote.
+        // These decide which nodes may lead and vote.
         "policy.clock_offset",
         "policy.learner_lag",
-        // A limit beside the rules for drains.
+        // This limit applies in addition to the approval rules for drains.
         "policy.peers_active_min",
         "presence.steady_beats",
         "approvals.ttl",
@@ -233,7 +234,7 @@ mod tests {
     ];
 
     #[test]
-    fn every_setting_is_looked_at() {
+    fn every_setting_is_classified_exactly_once() {
         for definition in DEFINITIONS {
             let name = definition.name;
             let looked_at = [
@@ -246,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn tables_name_what_there_is() {
+    fn tables_refer_to_existing_rules() {
         let rules = ALSO.iter().map(|(_, rule, _)| *rule);
         for rule in rules.chain(SETTINGS.iter().map(|(_, _, rule)| *rule)) {
             assert!(is_protected(rule), "{rule}");
@@ -257,8 +258,8 @@ mod tests {
     }
 
     #[test]
-    fn shorter_knows_that_zero_is_for_ever() {
-        let shorter = |now, then| Towards::Shorter.holds(now, then);
+    fn shorter_treats_zero_as_unlimited() {
+        let shorter = |now, then| Direction::Shorter.holds(now, then);
         assert!(shorter(0, 5) && shorter(5, 4));
         assert!(!shorter(5, 0) && !shorter(5, 5) && !shorter(4, 5) && !shorter(0, 0));
     }

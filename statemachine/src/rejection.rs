@@ -80,7 +80,7 @@ fn check_range_with_unit(field: &str, value: u64, range: RangeInclusive<u64>, un
     Err(Rejection::invalid(field, why))
 }
 
-/// Tenths of a percent, as people write them.
+/// Formats tenths of a percent for display.
 #[must_use]
 pub fn percent(permille: u32) -> String {
     format!("{}.{} %", permille / 10, permille % 10)

@@ -1,20 +1,21 @@
-//! The keys of everything that is stored. The store below knows tables and bytes, and nothing of what they mean.
+//! The keys of all stored rows. The storage layer sees only tables and bytes.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{Hash, Idempotency, Revision, record::Kind};
 
-/// Rows that a usual command changes: its record, index and history, one new idempotency key and one expired.
+/// Number of rows that a typical command changes: its record, index and history, one new idempotency key and one
+/// expired.
 pub const ROWS_USUAL: usize = 5;
 
 /// The tables of a state store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Table {
-    /// Current records and idempotency entries: what the digest is over.
+    /// Current records and idempotency entries. The digest covers this table.
     Records,
     /// One row per revision ([`crate::Recorded`]).
     History,
-    /// Which revisions changed a record; empty values.
+    /// The revisions that changed each record, as keys with empty values.
     Index,
     /// The cluster's own partition.
     Cluster,
@@ -32,7 +33,7 @@ pub struct RowChange {
     pub table: Table,
     /// The key.
     pub key: Vec<u8>,
-    /// The value; absent to delete.
+    /// The value, or `None` to delete the row.
     pub value: Option<Vec<u8>>,
 }
 
@@ -65,7 +66,7 @@ pub fn history_key(revision: Revision) -> [u8; 8] {
     revision.0.to_be_bytes()
 }
 
-/// Key of a record's change in [`Table::Index`]. Ids hold no NUL, so one id's keys never run into another's.
+/// Key of a record's change in [`Table::Index`]. Ids contain no NUL, so the key ranges of two ids never overlap.
 #[must_use]
 pub fn index_key(kind: Kind, id: &str, revision: Revision) -> Vec<u8> {
     let mut key = index_prefix(kind, id);
@@ -73,7 +74,7 @@ pub fn index_key(kind: Kind, id: &str, revision: Revision) -> Vec<u8> {
     key
 }
 
-/// What all keys of a record in [`Table::Index`] begin with.
+/// Returns the common prefix of a record's keys in [`Table::Index`].
 #[must_use]
 pub fn index_prefix(kind: Kind, id: &str) -> Vec<u8> {
     let mut key = Vec::with_capacity(10 + id.len());
@@ -83,7 +84,7 @@ pub fn index_prefix(kind: Kind, id: &str) -> Vec<u8> {
     key
 }
 
-/// The revision at the end of a key of [`Table::Index`].
+/// Returns the revision at the end of a key of [`Table::Index`].
 #[must_use]
 pub fn index_revision(key: &[u8]) -> Option<Revision> {
     key.last_chunk::<8>().map(|bytes| Revision(u64::from_be_bytes(*bytes)))
@@ -98,7 +99,7 @@ pub(crate) struct IdempotencyRow {
     pub expires_ms: u64,
 }
 
-/// The head of the mesh state: all that is not in the rows. Written with every batch.
+/// The part of the mesh state that is in no other row. It is written with every batch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HeadRow {
     pub position: crate::Position,

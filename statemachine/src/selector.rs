@@ -1,5 +1,5 @@
-//! Label selectors: `zone=a,tier!=test,gpu,!legacy,region in (eu,us)`, and `team="web,db"` for values with signs of a
-//! selector in them.
+//! Label selectors: `zone=a,tier!=test,gpu,!legacy,region in (eu,us)`. Values with special characters are quoted:
+//! `team="web,db"`.
 
 mod quoted;
 
@@ -10,15 +10,15 @@ use crate::{Rejection, record::Attributes};
 use quoted::Quoted;
 pub use statemachine_rules::selector::quote;
 
-/// The longest selector, in bytes.
+/// Maximum length of a selector, in bytes.
 pub const SELECTOR_BYTES_MAX: usize = 4096;
-/// The most terms.
+/// Maximum number of terms.
 pub const TERMS_MAX: usize = 32;
 
-/// The feature level from which on quotes in selectors are more than characters like any other.
+/// The first feature level at which quotes in selectors are syntax. Below it they are ordinary characters.
 pub const QUOTES_SINCE: u32 = 3;
 
-/// A parsed selector. Every term has to hold; none at all selects everything.
+/// A parsed selector. All terms must match, and an empty selector matches everything.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Selector {
     terms: Vec<Term>,
@@ -33,7 +33,7 @@ enum Term {
 }
 
 impl Selector {
-    /// Parses a selector as a mesh of this feature level understands it; see [`QUOTES_SINCE`].
+    /// Parses a selector with the syntax of a feature level; see [`QUOTES_SINCE`].
     ///
     /// # Errors
     /// [`Rejection::InvalidArgument`] naming the term that is wrong.
@@ -51,7 +51,7 @@ impl Selector {
         let plain = || terms(&Quoted::none(text));
         let terms = match level {
             0..QUOTES_SINCE => plain(),
-            // Clients of the first release may still send what only has a meaning without quotes.
+            // Clients of the first release may still send selectors that parse only with quotes as ordinary characters.
             _ => terms(&Quoted::of(text)).or_else(|why| plain().map_err(|_| why)),
         };
         let terms = terms.map_err(wrong)?;
@@ -64,7 +64,7 @@ impl Selector {
         Ok(Self { terms })
     }
 
-    /// Whether labels are selected.
+    /// Returns true if the labels match.
     #[must_use]
     pub fn matches(&self, labels: &Attributes) -> bool {
         self.terms.iter().all(|term| match term {
@@ -73,7 +73,7 @@ impl Selector {
             Term::In(key, values) => labels
                 .get(key)
                 .is_some_and(|value| values.iter().any(|own| own == value)),
-            // As in Kubernetes, what has no such label is selected too.
+            // As in Kubernetes, a missing label matches too.
             Term::NotIn(key, values) => labels
                 .get(key)
                 .is_none_or(|value| values.iter().all(|own| own != value)),
@@ -81,7 +81,7 @@ impl Selector {
     }
 }
 
-/// Writes a selector from below [`QUOTES_SINCE`] so that it means the same from there on.
+/// Rewrites a selector from below [`QUOTES_SINCE`] so that it keeps its meaning from that level on.
 #[must_use]
 pub fn requote(text: &str) -> String {
     let parts = text.split_inclusive(['=', '!', '(', ')', ',']).map(|part| {
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn every_form_selects() {
+    fn every_term_syntax_matches_as_expected() {
         let labels = labels(&[("zone", "a"), ("gpu", "")]);
         for (selector, selected) in [
             ("", true),
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused() {
+    fn malformed_selectors_are_rejected() {
         for bad in [
             ",",
             "a,,b",
@@ -220,7 +220,7 @@ mod tests {
         assert!(Selector::parse(&vec!["a"; TERMS_MAX + 1].join(","), 3).is_err());
     }
 
-    /// Whatever is a label's value can be selected, and selects nothing else.
+    /// Every possible label value can be selected, and its selector matches no other value.
     #[test]
     fn a_quoted_value_selects_exactly_its_peer() {
         let values = [
@@ -280,7 +280,7 @@ mod tests {
         );
     }
 
-    /// Nodes of older programs decide the same at levels 1 and 2, so quotes mean nothing there.
+    /// At levels 1 and 2, nodes must agree with older releases, so quotes have no special meaning.
     #[test]
     fn quotes_are_plain_characters_below_level_3() {
         for level in [1, 2] {
@@ -292,9 +292,9 @@ mod tests {
         }
     }
 
-    /// A selector that is stored in a namespace stays one when the level is raised.
+    /// A selector that is stored in a namespace stays valid when the level is raised.
     #[test]
-    fn selectors_of_level_2_are_selectors_at_level_3() {
+    fn level_2_selectors_stay_valid_at_level_3() {
         const SIGNS: [char; 8] = ['a', '"', '=', ',', '(', ')', ' ', '\\'];
         let mut accepted = 0;
         for number in 0..SIGNS.len().pow(6) {

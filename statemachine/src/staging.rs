@@ -1,8 +1,8 @@
-//! Requests that wait for a second person: what is written down of them, and whether they would still come to the same.
+//! Stages requests that need approval, and checks later that their effects are unchanged.
 //!
-//! A request is planned by its own handler when it is asked for, and again when it is decided. Both plans that are
-//! compared are made as if at the position and the time of the asking, so that ids and times that follow from them do
-//! not differ; what differs, then, is what the request would do.
+//! A request's handler computes its effects at staging time, and again at each decision. Both runs use the position and
+//! time of the staging, so derived ids and times are equal. Any remaining difference is a real change of the request's
+//! effects.
 
 use std::sync::Arc;
 
@@ -13,20 +13,20 @@ use crate::{
     record::{Approval, ApprovalState, Approvers, Kind, Meta, Read},
 };
 
-/// The longest request that may wait, in bytes: the unit that carries it out holds it twice beside what it changes.
+/// Maximum size of a staged request, in bytes. The unit that executes it holds it twice, in addition to its changes.
 pub const STAGED_BYTES_MAX: usize = 64 * 1024;
-/// The most records that a request may change which waits: its own record changes with them.
+/// Maximum number of records that a staged request may change. Its own record changes in the same unit.
 const CHANGES_MAX: usize = crate::CHANGES_MAX - 3;
 
-/// What a request comes to that may have to wait.
+/// The result of applying the approval rules to a request.
 pub(crate) enum Staged {
     /// It takes effect at once.
     Not(Effects),
-    /// It waits for approval. There are no effects where the same request of the same person waits already.
+    /// It waits for approval. The effects are empty if the same requester already has the same request pending.
     As(ApprovalId, Effects),
 }
 
-/// Who has to agree to a request before it takes effect. A node's own loops ask nobody.
+/// Returns the approvers that a request needs. A node's background tasks need none.
 fn approvers(mesh: &MeshState, origin: &Origin, handler: &dyn Handler) -> Approvers {
     match origin.is_internal() {
         true => Approvers::None,
@@ -34,15 +34,15 @@ fn approvers(mesh: &MeshState, origin: &Origin, handler: &dyn Handler) -> Approv
     }
 }
 
-/// Who would have to agree to a proposal.
+/// Returns the approvers that a proposal would need.
 pub(crate) fn asked(mesh: &MeshState, proposal: &Proposal) -> Approvers {
     approvers(mesh, &proposal.origin, proposal.command.handler())
 }
 
-/// Stages a request whose handler would do `effects`, where somebody has to agree and there is anything to agree to.
+/// Stages a request with the given `effects`, if it needs approval and would change anything.
 ///
 /// # Errors
-/// It is too large to wait, or too many do.
+/// The request is too large to stage, or too many requests are pending.
 pub(crate) fn stage(
     view: &View<'_>,
     command: &Command,
@@ -129,7 +129,7 @@ pub(crate) fn stage(
     Ok(Staged::As(id, effects))
 }
 
-/// The approval that gives the requester leave for this very change, which is made outside of apply.
+/// Finds the approval that permits the requester to make exactly this change outside of apply.
 fn leave<'a>(view: &View<'a>, command: &Command, approvers: Approvers) -> Option<&'a Approval> {
     let (now_ms, actor) = (view.stamp.mesh_time_ms, &view.origin.actor);
     let mut approvals = view.mesh.approvals_before(None).map(|approval| &**approval);
@@ -141,7 +141,7 @@ fn leave<'a>(view: &View<'a>, command: &Command, approvers: Approvers) -> Option
     })
 }
 
-/// An approval whose leave is used up.
+/// Returns the approval with its permit consumed.
 fn used(view: &View<'_>, leave: &Approval) -> Approval {
     Approval {
         expires_ms: view.stamp.mesh_time_ms,
@@ -150,7 +150,7 @@ fn used(view: &View<'_>, leave: &Approval) -> Approval {
     }
 }
 
-/// The last word about a request that took effect.
+/// Returns the detail of a request that was executed.
 pub(crate) fn carried_out(approval: &Approval) -> String {
     format!("carried out for {}", approval.requester())
 }
@@ -160,8 +160,8 @@ fn exhausted(what: &str, measured: u64, limit: u64) -> Rejection {
     Rejection::ResourceExhausted { what, measured, limit }
 }
 
-/// Takes ended requests away where there are as many as are kept: two for the one that comes, so that a lowered limit
-/// is reached in time.
+/// Deletes ended requests if the retention limit is reached. It deletes two for each new one, so the count converges to
+/// a lowered limit.
 fn make_room(view: &View<'_>) -> Effects {
     if view.mesh.approval_count() < view.mesh.settings().approvals_max {
         return Effects::default();
@@ -172,7 +172,7 @@ fn make_room(view: &View<'_>) -> Effects {
     })
 }
 
-/// What is only let go to make room is no part of what was asked for.
+/// Returns true for kinds whose deletion only enforces retention, and is not part of the requested change.
 fn is_housekeeping(kind: Kind) -> bool {
     match kind {
         Kind::Operation | Kind::Checkpoint | Kind::Approval | Kind::Session | Kind::Plan | Kind::PlanBody => true,
@@ -194,14 +194,14 @@ fn requested_puts(effects: &Effects) -> impl Iterator<Item = &Record> {
     effects.puts.iter().filter(|put| put.kind() != Kind::Topology)
 }
 
-/// Hash over what effects change, and to what, as a feature level encodes it.
+/// Hashes the records that `effects` put and delete, as encoded at a feature level.
 fn digest(level: u32, effects: &Effects) -> Hash {
     let mut parts = Vec::with_capacity(effects.puts.len() + effects.deletes.len());
     for put in requested_puts(effects) {
-        // Version and times are stamped when it is carried out; how the record was before is compared by its ETag.
+        // Version and times are set at execution. The record's previous state is compared by its ETag.
         let mut put = put.clone();
         put.set_meta(Meta::default());
-        // How far an operation is said to be is no part of what it is to do.
+        // An operation's progress text is not part of its effect.
         if let Record::Operation(operation) = &mut put {
             Arc::make_mut(operation).detail.clear();
         }
@@ -214,10 +214,10 @@ fn digest(level: u32, effects: &Effects) -> Hash {
     audit::request_hash(&parts)
 }
 
-/// The records that effects replace or remove, and the target, as they are.
+/// Returns the current ETags of the target, and of the records that `effects` replace or delete.
 fn reads(mesh: &MeshState, target: Option<(Kind, String)>, effects: &Effects) -> Vec<Read> {
     let puts = requested_puts(effects).map(|put| (put.kind(), put.id()));
-    // An operation that begins has its id from the position that it begins at, so there is none to look for.
+    // A new operation's id derives from its position, so there is no record to look up.
     let puts = puts.filter(|(kind, id)| *kind != Kind::Operation || mesh.meta(*kind, id).is_some());
     let deletes = effects.deletes.iter().cloned();
     let deletes = deletes.filter(|(kind, _)| !is_housekeeping(*kind));
@@ -231,7 +231,7 @@ fn reads(mesh: &MeshState, target: Option<(Kind, String)>, effects: &Effects) ->
     reads
 }
 
-/// The first record that has changed since the request was asked for, in words; none where all are as they were.
+/// Describes the first record that has changed since the request was staged. Returns `None` if none has.
 pub(crate) fn moved(mesh: &MeshState, approval: &Approval) -> Option<String> {
     // The cut tail may hold a rejection of this request.
     if mesh.was_seized_after(approval.asked.revision) {
@@ -251,16 +251,16 @@ pub(crate) fn moved(mesh: &MeshState, approval: &Approval) -> Option<String> {
     })
 }
 
-/// Says that a request would be refused now.
+/// Returns the reason for a request that would be rejected now.
 fn refused(mesh: &MeshState, rejection: &Rejection) -> String {
     format!("it would be refused: {}", rejection.detail_at(mesh.feature_level()))
 }
 
-/// What a request would change now, planned as if at the position and the time of its asking. The records are as a
-/// handler makes them: without version and times.
+/// Recomputes a request's effects on the current state, with the position and time of its staging. The records have no
+/// version or times yet.
 ///
 /// # Errors
-/// [`Rejection::ApprovalStale`]: something has changed, or the request would come to something else, or be refused.
+/// [`Rejection::ApprovalStale`] if a record has changed, the effects differ, or the request would be rejected.
 pub fn replan(mesh: &MeshState, approval: &Approval) -> Result<Effects, Rejection> {
     let stale = |why: String| Rejection::ApprovalStale {
         approval: approval.id.clone(),
@@ -278,7 +278,7 @@ pub fn replan(mesh: &MeshState, approval: &Approval) -> Result<Effects, Rejectio
     };
     let effects = approval.command.handler().validate(&view);
     let effects = effects.map_err(|rejection| stale(refused(mesh, &rejection)))?;
-    // It was hashed at the feature level of that time.
+    // The effects were hashed at the feature level of the staging.
     if !Format::Record
         .levels()
         .any(|level| digest(level, &effects) == approval.effects)
@@ -290,7 +290,7 @@ pub fn replan(mesh: &MeshState, approval: &Approval) -> Result<Effects, Rejectio
     Ok(effects)
 }
 
-/// What carries a request out now, in the name of whoever asked.
+/// Returns the effects of executing a request now, on behalf of its requester.
 ///
 /// # Errors
 /// As [`replan`].
@@ -308,7 +308,7 @@ pub(crate) fn execute(view: &View<'_>, approval: &Approval) -> Result<Effects, R
 }
 
 impl Origin {
-    /// Whether a node's own loop asks.
+    /// Returns true if a node's background task is the requester.
     #[must_use]
     pub fn is_internal(&self) -> bool {
         self.transport == "internal"
@@ -326,7 +326,7 @@ mod tests {
 
     /// Records have a second version from level 3 on, in unit tests of this crate.
     #[test]
-    fn request_that_waits_stays_fresh_when_the_feature_level_is_raised() {
+    fn pending_request_stays_valid_when_the_feature_level_is_raised() {
         let mut state = State::default();
         let mut run = |actor: &str, command: Command| {
             let origin = Origin {

@@ -1,4 +1,4 @@
-//! What the nodes of a cluster agree on, in persistent maps: a clone costs a few reference counts.
+//! The replicated state, in persistent maps. A clone only increments a few reference counts.
 
 mod approvals;
 mod by_peer;
@@ -32,20 +32,20 @@ use crate::{
     rows::HeadRow,
 };
 
-/// How many `(revision, digest)` pairs are kept to be compared between replicas. More than the proposals that may be on
-/// their way at once, so that what a leader signs can still be checked when the signature arrives.
+/// Number of `(revision, digest)` pairs that are kept for comparison between replicas. It exceeds the number of
+/// proposals in flight, so a leader's checkpoint can still be checked when it commits.
 pub const RECENT_MAX: usize = 16_384;
 
-/// Everything that a cluster's log decides.
+/// The complete state that a cluster's log determines.
 #[derive(Debug, Default, Clone)]
 pub struct State {
-    /// What is the same in every cluster of the mesh.
+    /// The state that all clusters of the mesh share.
     pub mesh: MeshState,
-    /// What belongs to this cluster alone.
+    /// The state that is local to this cluster.
     pub cluster: ClusterState,
 }
 
-/// A record with the hash of its row, so that it can be taken out of the digest without being encoded again.
+/// A record with the hash of its row, so that it can be removed from the digest without being encoded again.
 #[derive(Debug, Clone)]
 struct Row<T> {
     record: Arc<T>,
@@ -63,12 +63,12 @@ pub struct Recent {
     pub digest: Hash,
 }
 
-/// What is the same in every cluster of the mesh.
+/// The state that all clusters of the mesh share.
 #[derive(Debug, Default, Clone)]
 pub struct MeshState {
     mesh: Option<Row<Mesh>>,
     config: Option<Row<Config>>,
-    // What the config record comes to.
+    // Derived from the config record.
     settings: Arc<Settings>,
     clusters: OrdMap<ClusterId, Row<Cluster>>,
     topology: Option<Row<Topology>>,
@@ -92,21 +92,21 @@ pub struct MeshState {
     recent: Vector<Recent>,
 }
 
-/// How many peers there are of each status.
+/// The number of peers in each status.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct PeersByStatus {
-    /// Take new work.
+    /// Active peers.
     pub active: u32,
-    /// Keep what they have.
+    /// Cordoned peers.
     pub cordoned: u32,
-    /// Being emptied.
+    /// Draining peers.
     pub draining: u32,
-    /// Empty.
+    /// Drained peers.
     pub drained: u32,
 }
 
 impl State {
-    /// The head row: everything that is in no other row. Written with every batch of rows.
+    /// Encodes the head row, which holds the state that is in no other row. It is written with every batch of rows.
     #[must_use]
     pub fn head_row(&self) -> Vec<u8> {
         let head = HeadRow {
@@ -128,43 +128,43 @@ impl State {
 }
 
 impl MeshState {
-    /// The record of the mesh itself; absent before `InitMesh`.
+    /// Returns the mesh's own record, or `None` before `InitMesh`.
     #[must_use]
     pub fn mesh(&self) -> Option<&Mesh> {
         self.mesh.as_ref().map(|row| &*row.record)
     }
 
-    /// The settings in force; the defaults before `InitMesh`.
+    /// Returns the settings in force, or the defaults before `InitMesh`.
     #[must_use]
     pub fn settings(&self) -> &Settings {
         &self.settings
     }
 
-    /// The record of settings; absent before `InitMesh`.
+    /// Returns the record of settings, or `None` before `InitMesh`.
     #[must_use]
     pub fn config(&self) -> Option<&Config> {
         self.config.as_ref().map(|row| &*row.record)
     }
 
-    /// The oldest revision whose history is kept.
+    /// Returns the oldest revision whose history is kept.
     #[must_use]
     pub fn floor(&self) -> Revision {
         self.mesh().map_or(Revision(1), |mesh| mesh.floor)
     }
 
-    /// The level of behaviour that is in force; 1 before `InitMesh`.
+    /// Returns the feature level in force, or 1 before `InitMesh`.
     #[must_use]
     pub fn feature_level(&self) -> u32 {
         self.mesh().map_or(1, |mesh| mesh.feature_level)
     }
 
-    /// A cluster's descriptor.
+    /// Returns a cluster's descriptor.
     #[must_use]
     pub fn cluster(&self, id: &ClusterId) -> Option<&Cluster> {
         self.clusters.get(id).map(|row| &*row.record)
     }
 
-    /// Descriptors in order of id, from the one after `after`.
+    /// Returns the descriptors ordered by id, starting after `after`.
     pub fn clusters_after(&self, after: Option<&ClusterId>) -> impl Iterator<Item = &Arc<Cluster>> {
         use std::ops::Bound;
         let from = after.map_or(Bound::Unbounded, |id| Bound::Excluded(id.clone()));
@@ -173,73 +173,73 @@ impl MeshState {
             .map(|(_, row)| &row.record)
     }
 
-    /// How many clusters there are.
+    /// Returns the number of clusters.
     #[must_use]
     pub fn cluster_count(&self) -> u64 {
         self.clusters.len() as u64
     }
 
-    /// A certificate that signed points of the audit chain.
+    /// Returns a certificate that signed audit checkpoints.
     #[must_use]
     pub fn certificate(&self, id: Hash) -> Option<&Certificate> {
         self.certificates.get(&id).map(|row| &*row.record)
     }
 
-    /// A session of a browser, ended ones included for a while. An emergency promotion voids all earlier sessions.
+    /// Returns a browser session, which may have expired recently. An emergency promotion voids all earlier sessions.
     #[must_use]
     pub fn session(&self, id: Hash) -> Option<&Session> {
         let session = self.sessions.get(&id).map(|row| &*row.record);
         session.filter(|session| !self.was_seized_after(session.meta.created.revision))
     }
 
-    /// All sessions of browsers, in order of id.
+    /// Returns all browser sessions, ordered by id.
     pub fn sessions(&self) -> impl Iterator<Item = &Session> {
         self.sessions.values().map(|row| &*row.record)
     }
 
-    /// How many sessions there are.
+    /// Returns the number of sessions.
     #[must_use]
     pub fn session_count(&self) -> u64 {
         self.sessions.len() as u64
     }
 
-    /// Signed points of the audit chain below a revision, oldest first.
+    /// Returns the audit checkpoints below a revision, oldest first.
     pub fn checkpoints_below(&self, below: Revision) -> impl DoubleEndedIterator<Item = &Checkpoint> {
         self.checkpoints.range(..below).map(|(_, row)| &*row.record)
     }
 
-    /// The position of the last command.
+    /// Returns the position of the last command.
     #[must_use]
     pub fn position(&self) -> Position {
         self.position
     }
 
-    /// The mesh's fencing number.
+    /// Returns the mesh's fencing epoch.
     #[must_use]
     pub fn epoch(&self) -> Epoch {
         self.mesh().map_or(Epoch(0), Mesh::epoch)
     }
 
-    /// The clocks of the last command.
+    /// Returns the timestamps of the last command.
     #[must_use]
     pub fn stamp(&self) -> Stamp {
         self.stamp
     }
 
-    /// The audit chain's hash after the last command.
+    /// Returns the audit chain's hash after the last command.
     #[must_use]
     pub fn chain(&self) -> Hash {
         self.chain
     }
 
-    /// The audit chain's hash after a revision, where it is among the last [`RECENT_MAX`].
+    /// Returns the audit chain's hash after a revision, if it is among the last [`RECENT_MAX`].
     #[must_use]
     pub fn chain_at(&self, revision: Revision) -> Option<Hash> {
         self.recent_at(revision).map(|recent| recent.chain)
     }
 
-    /// Chain and digest after a revision, where it is among the last [`RECENT_MAX`] and not below the floor: what is below
-    /// is still in the memory of some nodes and gone from others, and must not decide anything.
+    /// Returns chain and digest after a revision, if it is among the last [`RECENT_MAX`] and not below the floor. Only
+    /// some nodes still have revisions below the floor in memory, so these must not affect decisions.
     #[must_use]
     pub fn recent_at(&self, revision: Revision) -> Option<Recent> {
         if revision < self.floor() {
@@ -253,39 +253,39 @@ impl MeshState {
             .copied()
     }
 
-    /// The digest of everything that is the same in every cluster.
+    /// Returns the digest of the state that all clusters share.
     #[must_use]
     pub fn digest(&self) -> Hash {
         self.digest.finish(self.position, self.chain)
     }
 
-    /// What each cluster originated, as far as this state contains it: the epoch and the sequence of the last.
+    /// Returns, for each cluster, the epoch and sequence of the last unit in this state that it originated.
     pub fn version_vector(&self) -> impl Iterator<Item = (&ClusterId, Epoch, u64)> {
         self.vector
             .iter()
             .map(|(cluster, (epoch, sequence))| (cluster, *epoch, *sequence))
     }
 
-    /// A peer.
+    /// Returns a peer.
     #[must_use]
     pub fn peer(&self, id: &PeerId) -> Option<&Peer> {
         self.peers.get(id).map(|row| &*row.record)
     }
 
-    /// Peers in order of id, from the one after `after`.
+    /// Returns the peers ordered by id, starting after `after`.
     pub fn peers_after(&self, after: Option<&PeerId>) -> impl Iterator<Item = &Arc<Peer>> {
         use std::ops::Bound;
         let from = after.map_or(Bound::Unbounded, |id| Bound::Excluded(id.clone()));
         self.peers.range((from, Bound::Unbounded)).map(|(_, row)| &row.record)
     }
 
-    /// How many peers there are.
+    /// Returns the number of peers.
     #[must_use]
     pub fn peer_count(&self) -> u64 {
         self.peers.len() as u64
     }
 
-    /// How many peers there are of each status. Walks all of them.
+    /// Counts the peers in each status. It iterates over all peers.
     #[must_use]
     pub fn peers_by_status(&self) -> PeersByStatus {
         let mut counts = PeersByStatus::default();
@@ -300,13 +300,13 @@ impl MeshState {
         counts
     }
 
-    /// An operation.
+    /// Returns an operation.
     #[must_use]
     pub fn operation(&self, id: &OperationId) -> Option<&Operation> {
         self.operations.get(id).map(|row| &*row.record)
     }
 
-    /// Operations, newest first, from the one before `before`. Ids sort by the revision that made them.
+    /// Returns the operations, newest first, starting before `before`. Ids sort by the revision that created them.
     pub fn operations_before(&self, before: Option<&OperationId>) -> impl Iterator<Item = &Arc<Operation>> {
         use std::ops::Bound;
         let to = before.map_or(Bound::Unbounded, |id| Bound::Excluded(id.clone()));
@@ -316,18 +316,18 @@ impl MeshState {
             .map(|(_, row)| &row.record)
     }
 
-    /// Operations that run, oldest first.
+    /// Returns the running operations, oldest first.
     pub fn running(&self) -> impl Iterator<Item = &Operation> {
         self.running.iter().filter_map(|id| self.operation(id))
     }
 
-    /// How many operations there are, ended ones included.
+    /// Returns the number of operations, including ended ones.
     #[must_use]
     pub fn operation_count(&self) -> u64 {
         self.operations.len() as u64
     }
 
-    /// Operations that have ended, oldest first.
+    /// Returns the ended operations, oldest first.
     pub fn ended(&self) -> impl Iterator<Item = &Operation> {
         self.operations
             .iter()
@@ -335,24 +335,24 @@ impl MeshState {
             .filter(|operation| !self.running.contains(&operation.id))
     }
 
-    /// How many operations run.
+    /// Returns the number of running operations.
     #[must_use]
     pub fn operations_running(&self) -> u64 {
         self.running.len() as u64
     }
 
-    /// Signed points of the audit chain, in order, from the one after `after`.
+    /// Returns the audit checkpoints in order, starting after `after`.
     pub fn checkpoints_after(&self, after: Revision) -> impl Iterator<Item = &Arc<Checkpoint>> {
         self.checkpoints.range(after.next()..).map(|(_, row)| &row.record)
     }
 
-    /// How many signed points of the audit chain are kept.
+    /// Returns the number of stored audit checkpoints.
     #[must_use]
     pub fn checkpoint_count(&self) -> u64 {
         self.checkpoints.len() as u64
     }
 
-    /// The last signed point of the audit chain.
+    /// Returns the latest audit checkpoint.
     #[must_use]
     pub fn last_checkpoint(&self) -> Option<&Checkpoint> {
         self.checkpoints.get_max().map(|(_, row)| &*row.record)
@@ -364,7 +364,7 @@ impl MeshState {
         self.idempotency.look_up(actor, key)
     }
 
-    /// How many idempotency keys are remembered.
+    /// Returns the number of stored idempotency keys.
     #[must_use]
     pub fn idempotency_keys(&self) -> usize {
         self.idempotency.len()

@@ -14,7 +14,7 @@ pub(crate) const FIRST_RESTORED_SLOT: u16 = 512;
 /// The period in which one cluster is active. The history with the higher term wins.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Term {
-    /// The mesh's fencing number.
+    /// The mesh's fencing epoch.
     pub epoch: Epoch,
     /// The number of planned hand-overs within the epoch.
     pub turn: u32,

@@ -1,4 +1,4 @@
-//! All of one revision: what was asked, by whom, and what came of it.
+//! Units: the complete record of one revision, with its request, requester and outcome.
 
 use std::sync::Arc;
 
@@ -10,45 +10,45 @@ use crate::{
     record::{Approval, Kind},
 };
 
-/// What came of a command.
+/// The outcome of a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// It took effect. Both lists are empty where everything was so already.
+    /// It took effect. Both lists are empty if it changed nothing.
     Applied {
         /// Every record that changed. These alone suffice to rebuild the state.
         changes: Vec<Change>,
-        /// What happened, in words for observers.
+        /// Events for watchers.
         events: Vec<Event>,
     },
     /// It did not take effect.
     Rejected(Rejection),
-    /// It was a retry; the answer is the one given at this revision.
+    /// It was a retry, and gets the result of the first attempt.
     Replayed {
-        /// Where the first attempt was answered.
+        /// The revision of the first attempt.
         of: Revision,
     },
-    /// It waits for a second person and has not taken effect.
+    /// It waits for approval and has not taken effect.
     Staged {
-        /// What it waits as.
+        /// The id of the staged request.
         approval: ApprovalId,
-        /// The record of it, and what was let go to make room; empty where the same request waits already.
+        /// The request's record, and any records pruned to make room. Empty if the same request is already pending.
         changes: Vec<Change>,
-        /// What happened, in words for observers.
+        /// Events for watchers.
         events: Vec<Event>,
     },
 }
 
-/// What one record was and became.
+/// One record before and after a change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change {
-    /// Absent where the record is new.
+    /// `None` if the record was created.
     pub before: Option<Record>,
-    /// Absent where the record is gone.
+    /// `None` if the record was deleted.
     pub after: Option<Record>,
 }
 
 impl Change {
-    /// Kind and id of the record.
+    /// Returns the kind and id of the record.
     #[must_use]
     pub fn key(&self) -> Option<(Kind, String)> {
         self.after
@@ -58,34 +58,34 @@ impl Change {
     }
 }
 
-/// All of one revision. Its canonical bytes are the history row, what the audit chain hashes, and what is sent to
-/// other clusters.
+/// The complete record of one revision. Its canonical bytes are stored in the history, hashed into the audit chain, and
+/// sent to other clusters.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Unit {
-    /// Where it is.
+    /// Its position.
     pub position: Position,
-    /// What it follows; the default position for the first of all.
+    /// The position of the previous unit, or the default position for the first unit.
     pub parent: Position,
-    /// The leader's clocks. Mesh time is the one that apply settled on.
+    /// The leader's clocks. Apply has adjusted the mesh time so that it never decreases.
     pub stamp: Stamp,
-    /// Who asked, and why.
+    /// The requester and the reason.
     pub origin: Origin,
     /// `peers.drain`
     pub action: String,
     /// `peer/p1`
     pub target: String,
-    /// What came of it.
+    /// The outcome.
     pub outcome: Outcome,
 }
 
 impl Unit {
-    /// The canonical bytes, as nodes of every feature level make them.
+    /// Returns the canonical bytes, in the version that every feature level can read.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         self.encode_at(1)
     }
 
-    /// The canonical bytes at a feature level.
+    /// Returns the canonical bytes at a feature level.
     #[must_use]
     pub(crate) fn encode_at(&self, level: u32) -> Vec<u8> {
         codec::encode_at(level, Format::Unit, self)
@@ -94,12 +94,12 @@ impl Unit {
     /// Decodes canonical bytes.
     ///
     /// # Errors
-    /// The bytes are not a unit of a version that this program knows.
+    /// The bytes are not a unit in a version that this build can read.
     pub fn decode(bytes: &[u8]) -> Result<Self, codec::Error> {
         codec::decode(Format::Unit, bytes)
     }
 
-    /// The changes, none where it was not applied.
+    /// Returns the changes. They are empty for a rejection or a replay.
     #[must_use]
     pub fn changes(&self) -> &[Change] {
         match &self.outcome {
@@ -108,7 +108,7 @@ impl Unit {
         }
     }
 
-    /// The request for approval that this carried out, or decided, or made.
+    /// Returns the staged request that this unit created, decided or executed.
     #[must_use]
     pub fn approval(&self) -> Option<&Approval> {
         self.changes().iter().find_map(|change| match &change.after {
@@ -118,7 +118,7 @@ impl Unit {
     }
 }
 
-/// A unit as it stands in history: with its bytes, and the chain and digest after it.
+/// A unit as stored in the history: with its bytes, and the chain and digest after it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Recorded {
     /// The unit.
@@ -132,7 +132,7 @@ pub struct Recorded {
 }
 
 impl Recorded {
-    /// The history row: chain, digest, unit.
+    /// Encodes the history row: chain, digest, unit.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         // The store appends a checksum of four bytes.
@@ -162,7 +162,7 @@ impl Recorded {
         })
     }
 
-    /// The timeline that the unit is on.
+    /// Returns the unit's timeline.
     #[must_use]
     pub fn timeline(&self) -> TimelineId {
         self.unit.position.timeline

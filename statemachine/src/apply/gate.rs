@@ -91,7 +91,7 @@ fn check_epoch_is_highest(state: &State, epoch: Epoch) -> Result<(), Rejection> 
     }
 }
 
-/// Lifts the fence and uses up all endorsements, in the same step as the cluster's own `Seize`.
+/// Lifts the fence and consumes all endorsements, in the same step as the cluster's own `Seize`.
 pub(super) fn record_takeover(state: &mut State, unit: &Unit, rows: &mut Vec<RowChange>) {
     let (stamp, term) = (unit.stamp, state.mesh.term());
     let note = Note::new(NoteKind::Takeover, &unit.origin, &unit.action, &unit.target);

@@ -18,7 +18,7 @@ fn items(state: &mut State, entries: &[BatchItem], level: u32, rows: &mut Vec<Ro
     for (at, item) in entries.iter().enumerate() {
         let (answer, expected) = match item {
             BatchItem::Command(proposal) => (commit_command(state, proposal, rows), None),
-            BatchItem::Unit { unit, chain, digest } => (repeat(state, unit, *chain, level, rows), Some(*digest)),
+            BatchItem::Unit { unit, chain, digest } => (apply_unit(state, unit, *chain, level, rows), Some(*digest)),
         };
         match &answer {
             // The digest is known only after the commit. Redoing the prefix here avoids a clone for every unit.
@@ -43,7 +43,7 @@ fn items(state: &mut State, entries: &[BatchItem], level: u32, rows: &mut Vec<Ro
 }
 
 /// Applies one unit without running its handler. `level` is the highest feature level that the unit may set.
-pub(super) fn repeat(state: &mut State, bytes: &[u8], chain: Hash, level: u32, rows: &mut Vec<RowChange>) -> Answer {
+pub(super) fn apply_unit(state: &mut State, bytes: &[u8], chain: Hash, level: u32, rows: &mut Vec<RowChange>) -> Answer {
     match check_unit(state, bytes, chain, level) {
         Ok(Some(unit)) => Answer::Recorded(Arc::new(state.mesh.commit(unit, bytes.to_vec(), rows))),
         Ok(None) => Answer::AlreadyHere,
@@ -64,7 +64,7 @@ fn check_unit(state: &State, bytes: &[u8], chain: Hash, level: u32) -> Result<Op
     follows(mesh.position, &unit)?;
     let own = audit::extend(mesh.chain, bytes);
     if own != chain {
-        let why = format!("the chain here comes to {own}, at the origin to {chain}");
+        let why = format!("the chain's hash is {own} here, but {chain} at the origin");
         return Err(ReplicationRefused::Damaged(why));
     }
     let mut records = unit.changes().iter().map(|change| &change.after);

@@ -1,4 +1,4 @@
-//! Whether a backup's rows hold together: the digest, the audit chain, and what the header says of them.
+//! Verifies that a backup's rows match its digest, its audit chain and its header.
 
 use std::collections::BTreeMap;
 
@@ -10,39 +10,39 @@ use crate::{
     rows::{self, Table},
 };
 
-/// Why a backup whose bytes are all there is not a mesh.
+/// An inconsistency in a backup whose bytes are intact.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Wrong {
-    /// It was made by a newer program.
-    #[error("it is of feature level {level}, and this program goes up to {FEATURE_LEVEL}: use a newer one")]
+    /// A newer release wrote the backup.
+    #[error("it has feature level {level}, and this program supports up to {FEATURE_LEVEL}: use a newer one")]
     TooNew {
-        /// Its level.
+        /// The backup's feature level.
         level: u32,
     },
-    /// Rows do not follow one another.
+    /// Rows are out of order.
     #[error("the rows are out of order: a row of table {0:?} comes too late, or twice")]
     Order(Table),
-    /// A row of a table that this program does not know.
+    /// A row belongs to a table that this build does not know.
     #[error("it holds rows of a table that this program does not know")]
     Table,
-    /// A row does not decode, or the rows do not add up.
+    /// A row does not decode, or the rows are inconsistent.
     #[error(transparent)]
     Load(#[from] LoadError),
-    /// The audit chain does not hold.
+    /// The audit chain is broken.
     #[error("audit, revision {revision}: {why}")]
     Chain {
-        /// Where.
+        /// The revision at which it breaks.
         revision: Revision,
-        /// What is wrong.
+        /// The reason.
         why: String,
     },
-    /// The header says something else than the rows.
-    #[error("the header's {0} is not what the rows say")]
+    /// The header does not match the rows.
+    #[error("the header's {0} does not match the rows")]
     Header(&'static str),
 }
 
 impl Wrong {
-    /// Returns true if the backup is of another release, and not known to be damaged.
+    /// Returns true if the backup comes from another release and is not known to be damaged.
     #[must_use]
     pub fn is_of_another_release(&self) -> bool {
         match self {
@@ -53,41 +53,41 @@ impl Wrong {
     }
 }
 
-/// What a backup holds, once it is known to hold together.
+/// Summary of a verified backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Contents {
-    /// What it is of.
+    /// The header.
     pub header: Header,
-    /// Its end.
+    /// The trailer.
     pub end: End,
-    /// The oldest revision in it.
+    /// The oldest revision in the backup.
     pub first_revision: Revision,
-    /// How many revisions are in it; each is a record of the audit trail.
+    /// Number of revisions. Each is a record of the audit trail.
     pub revisions: u64,
-    /// Whether the oldest is the mesh's first, or follows a signed checkpoint that is in it.
+    /// True if the oldest revision is the mesh's first, or follows a signed checkpoint in the backup.
     pub anchored: bool,
-    /// How many signed checkpoints match the chain. Signatures are not checked here.
+    /// Number of signed checkpoints that match the chain. Signatures are not checked here.
     pub checkpoints: u64,
-    /// How many peers.
+    /// Number of peers.
     pub peers: u64,
-    /// How many operations.
+    /// Number of operations.
     pub operations: u64,
-    /// How many clusters.
+    /// Number of clusters.
     pub clusters: u64,
-    /// How many remembered requests.
+    /// Number of idempotency keys.
     pub idempotency_keys: u64,
 }
 
-/// A backup that holds together: what it holds, and the state that it is.
+/// A verified backup.
 #[derive(Debug)]
 pub struct Checked {
-    /// What it holds.
+    /// Its summary.
     pub contents: Contents,
-    /// The state.
+    /// The state loaded from it.
     pub state: State,
 }
 
-/// Checks the parts of a backup, in the order in which they come.
+/// Verifies the parts of a backup in file order.
 #[derive(Debug, Default)]
 pub struct Check {
     loader: Loader,
@@ -97,22 +97,22 @@ pub struct Check {
     head: Option<(Position, Hash)>,
     revisions: u64,
     anchored: bool,
-    /// Checkpoints whose revision has not come yet, or lies before the first that is kept.
+    /// Checkpoints by revision, to compare with the chain as history rows arrive.
     checkpoints: BTreeMap<Revision, Hash>,
     matched: u64,
 }
 
 impl Check {
-    /// Begins with nothing.
+    /// Creates a verifier.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Takes a part in.
+    /// Verifies the next part.
     ///
     /// # Errors
-    /// The part does not fit with those before it.
+    /// The part is inconsistent with earlier parts.
     pub fn part(&mut self, part: &Part) -> Result<(), Wrong> {
         match part {
             Part::Header(header) => {
@@ -129,10 +129,10 @@ impl Check {
         }
     }
 
-    /// Ends with what the decoder found at the end.
+    /// Completes the verification, given the trailer that the decoder read.
     ///
     /// # Errors
-    /// The rows do not add up.
+    /// The rows are inconsistent, or do not match the header.
     pub fn finish(self, end: End) -> Result<Checked, Wrong> {
         let header = self.header.ok_or(Wrong::Header("absence"))?;
         let state = self.loader.finish(Some(&header.head))?;
@@ -196,7 +196,7 @@ impl Check {
         if row.key.first() != Some(&(Kind::Checkpoint as u8)) {
             return;
         }
-        // What does not decode is the loader's to refuse.
+        // The loader reports rows that do not decode.
         if let Ok(Record::Checkpoint(checkpoint)) = codec::decode(Format::Record, &row.value) {
             self.checkpoints.insert(checkpoint.revision, checkpoint.hash);
         }
@@ -232,7 +232,7 @@ impl Check {
             }
         };
         if before.is_some_and(|before| audit::extend(before, &recorded.bytes) != recorded.chain) {
-            return broken("its bytes do not hash to what the chain says".to_owned());
+            return broken("its bytes do not hash to the chain's value".to_owned());
         }
         if let Some(signed) = self.checkpoints.get(&revision) {
             if *signed != recorded.chain {

@@ -1,4 +1,4 @@
-//! Reading a backup: whether every byte is there and as it was written.
+//! Decodes a backup and verifies its checksums.
 
 use sha2::{Digest as _, Sha256};
 
@@ -8,28 +8,28 @@ use crate::{
     codec::{self, Format},
 };
 
-/// Where a backup is damaged, and how.
+/// The location and kind of damage in a backup.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("part {part}, at byte {offset}: {why}")]
 pub struct Damage {
-    /// The part, from 0: the header.
+    /// Index of the part. The header is 0.
     pub part: u64,
-    /// The byte at which the part begins, from 0.
+    /// Byte offset at which the part begins.
     pub offset: u64,
-    /// What is wrong with it.
+    /// Description of the damage.
     pub why: String,
-    /// True if the backup is of a version that another release reads, and not known to be damaged.
+    /// True if the backup's format version belongs to another release, and it is not known to be damaged.
     pub is_of_another_release: bool,
 }
 
-/// Takes a backup apart, however its bytes arrive. Holds one part at the most, as long as whoever pushes bytes takes the
-/// parts out.
+/// Streaming decoder for backups. It buffers at most one part, provided that the caller takes the parts out after each
+/// push.
 #[derive(Debug, Default)]
 pub struct Decoder {
     hasher: Sha256,
-    /// Bytes that belong to no complete part yet.
-    waiting: Vec<u8>,
-    /// Where `waiting` begins.
+    /// Bytes that do not form a complete part yet.
+    buffer: Vec<u8>,
+    /// File offset of `buffer`.
     offset: u64,
     parts: u64,
     rows: u64,
@@ -38,29 +38,29 @@ pub struct Decoder {
 }
 
 impl Decoder {
-    /// Begins with nothing.
+    /// Creates a decoder.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Takes some bytes.
+    /// Appends input bytes.
     pub fn push(&mut self, bytes: &[u8]) {
-        self.waiting.extend_from_slice(bytes);
+        self.buffer.extend_from_slice(bytes);
     }
 
-    /// The next part, if all of it has arrived.
+    /// Returns the next part, if it has arrived completely.
     ///
     /// # Errors
-    /// The part is not what was written.
+    /// The part is damaged.
     pub fn part(&mut self) -> Result<Option<Part>, Damage> {
-        if self.ended.is_some() && !self.waiting.is_empty() {
+        if self.ended.is_some() && !self.buffer.is_empty() {
             return Err(self.damage("something follows the end"));
         }
         if !self.magic_seen && !self.magic()? {
             return Ok(None);
         }
-        let Some(head) = self.waiting.first_chunk::<LENGTH_BYTES>() else {
+        let Some(head) = self.buffer.first_chunk::<LENGTH_BYTES>() else {
             return Ok(None);
         };
         let length = u32::from_be_bytes(*head) as usize;
@@ -68,36 +68,36 @@ impl Decoder {
             return Err(self.damage(format!("it claims {length} bytes, over the limit of {PART_BYTES_MAX}")));
         }
         let (body_end, whole) = (LENGTH_BYTES + length, LENGTH_BYTES + length + CHECKSUM_BYTES);
-        if self.waiting.len() < whole {
+        if self.buffer.len() < whole {
             return Ok(None);
         }
         let before = Hash(self.hasher.clone().finalize().into());
-        self.hasher.update(&self.waiting[..body_end]);
+        self.hasher.update(&self.buffer[..body_end]);
         let sum = self.hasher.clone().finalize();
-        if sum[..CHECKSUM_BYTES] != self.waiting[body_end..whole] {
+        if sum[..CHECKSUM_BYTES] != self.buffer[body_end..whole] {
             return Err(self.damage("its checksum does not match its bytes"));
         }
         let part: Part =
-            codec::decode(Format::Backup, &self.waiting[LENGTH_BYTES..body_end]).map_err(|error| Damage {
+            codec::decode(Format::Backup, &self.buffer[LENGTH_BYTES..body_end]).map_err(|error| Damage {
                 is_of_another_release: matches!(error, codec::Error::Version { .. }),
                 ..self.damage(error.to_string())
             })?;
-        self.in_order(&part, before)?;
-        self.hasher.update(&self.waiting[body_end..whole]);
+        self.check_order(&part, before)?;
+        self.hasher.update(&self.buffer[body_end..whole]);
         self.advance(whole);
         self.parts += 1;
         Ok(Some(part))
     }
 
-    /// Whether all of it came; where it did, what its end says.
+    /// Ends decoding and returns the trailer.
     ///
     /// # Errors
-    /// It breaks off.
+    /// The backup is truncated.
     pub fn finish(self) -> Result<End, Damage> {
         match self.ended {
             Some(end) => Ok(end),
             None => {
-                let left = self.waiting.len();
+                let left = self.buffer.len();
                 Err(self.damage(format!(
                     "the backup breaks off here, {left} bytes into it: it has no end"
                 )))
@@ -105,15 +105,15 @@ impl Decoder {
         }
     }
 
-    /// Bytes taken in so far, as far as they are checked.
+    /// Returns the number of bytes verified so far.
     #[must_use]
     pub fn checked_bytes(&self) -> u64 {
         self.offset
     }
 
     fn magic(&mut self) -> Result<bool, Damage> {
-        let there = self.waiting.len().min(MAGIC.len());
-        if self.waiting[..there] != MAGIC[..there] {
+        let there = self.buffer.len().min(MAGIC.len());
+        if self.buffer[..there] != MAGIC[..there] {
             return Err(self.damage("this is no backup: it does not begin as one"));
         }
         if there < MAGIC.len() {
@@ -125,8 +125,8 @@ impl Decoder {
         Ok(true)
     }
 
-    /// The header first, the end last, and the end has to add up.
-    fn in_order(&mut self, part: &Part, before: Hash) -> Result<(), Damage> {
+    /// Checks that the header comes first and that the trailer matches the data before it.
+    fn check_order(&mut self, part: &Part, before: Hash) -> Result<(), Damage> {
         match (self.parts, part) {
             (0, Part::Header(_)) => Ok(()),
             (0, Part::Rows(_) | Part::End(_)) => Err(self.damage("the header is missing")),
@@ -143,7 +143,7 @@ impl Decoder {
                 };
                 if *end != found {
                     return Err(self.damage(format!(
-                        "the end speaks of {} rows in {} bytes with SHA-256 {}; there are {} in {} with {}",
+                        "the trailer declares {} rows in {} bytes with SHA-256 {}; found {} rows in {} bytes with {}",
                         end.rows, end.bytes, end.sha256, found.rows, found.bytes, found.sha256
                     )));
                 }
@@ -154,7 +154,7 @@ impl Decoder {
     }
 
     fn advance(&mut self, bytes: usize) {
-        self.waiting.drain(..bytes);
+        self.buffer.drain(..bytes);
         self.offset += bytes as u64;
     }
 

@@ -1,4 +1,4 @@
-//! Writing a backup.
+//! Encodes a backup.
 
 use sha2::{Digest as _, Sha256};
 
@@ -8,7 +8,7 @@ use crate::{
     codec::{self, Format},
 };
 
-/// Turns rows into the bytes of a backup. Keeps none of them.
+/// Streaming encoder for backups. It buffers no rows.
 #[derive(Debug)]
 pub struct Encoder {
     level: u32,
@@ -18,7 +18,7 @@ pub struct Encoder {
 }
 
 impl Encoder {
-    /// Begins a backup; answers its first bytes.
+    /// Begins a backup and returns its first bytes.
     #[must_use]
     pub fn begin(header: Header) -> (Self, Vec<u8>) {
         let mut encoder = Self {
@@ -34,14 +34,14 @@ impl Encoder {
         (encoder, bytes)
     }
 
-    /// The bytes of some rows, which follow the ones before in order of table and key.
+    /// Encodes rows. They must follow the previous rows in order of table and key.
     #[must_use]
     pub fn rows(&mut self, rows: Vec<Row>) -> Vec<u8> {
         self.rows += rows.len() as u64;
         self.part(&Part::Rows(rows))
     }
 
-    /// The last bytes.
+    /// Returns the trailer and its bytes.
     #[must_use]
     pub fn end(mut self) -> (End, Vec<u8>) {
         let end = End {

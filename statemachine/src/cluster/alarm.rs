@@ -1,16 +1,16 @@
-//! What is wrong with a node, in a word that everybody in the cluster goes by.
+//! Node alarms, replicated to the whole cluster.
 
 use serde::{Deserialize, Serialize};
 
-/// What is wrong with a node.
+/// The kind of problem that a node has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[repr(u8)]
 pub enum AlarmKind {
-    /// Its disk is nearly full: it takes no mutations from clients, and does not lead.
+    /// The disk is nearly full. The node accepts no mutations from clients and does not lead.
     NoSpace = 1,
-    /// Its state is not what the others have: it does not serve, vote or lead.
+    /// The state differs from the other nodes'. The node does not serve, vote or lead.
     Corrupt = 2,
-    /// Its clock is too far from the others': it does not lead.
+    /// The clock is too far from the other nodes'. The node does not lead.
     Clock = 3,
 }
 
@@ -18,7 +18,7 @@ impl AlarmKind {
     /// Every kind.
     pub const ALL: [Self; 3] = [Self::NoSpace, Self::Corrupt, Self::Clock];
 
-    /// The word for it.
+    /// Returns the alarm's name.
     #[must_use]
     pub const fn word(self) -> &'static str {
         match self {
@@ -28,7 +28,7 @@ impl AlarmKind {
         }
     }
 
-    /// The kind that a word stands for, in any case.
+    /// Parses an alarm's name, ignoring case.
     #[must_use]
     pub fn parse(word: &str) -> Option<Self> {
         Self::ALL
@@ -37,11 +37,11 @@ impl AlarmKind {
     }
 }
 
-/// An alarm that is up.
+/// An active alarm.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Alarm {
-    /// With measured value and limit, in one line.
+    /// One line with the measured value and the limit.
     pub detail: String,
-    /// The leader's wall clock when it went up, ms since 1970.
+    /// The leader's wall clock when the alarm was raised, in ms since 1970.
     pub since_wall_ms: u64,
 }

@@ -1,4 +1,4 @@
-//! What a change of the partition comes to: one function for each command.
+//! Applies commands to the cluster partition, with one function per command.
 
 use super::{
     Alarm, AlarmKind, ClusterState, Command, Invitation, InvitationRefused, KnownKey, MemberKey, NodeFacts, Outcome,
@@ -81,7 +81,7 @@ impl ClusterState {
         }
         let before = self.nodes.insert(node, facts.clone());
         rows.push(put(node_key(b'n', node), &Row::Node(node, facts.clone())));
-        // A directory that was made anew holds nothing of what was wrong with the one before.
+        // A recreated directory cannot contain the corruption of the previous one.
         if before.is_some_and(|before| before.incarnation.directory != facts.incarnation.directory) {
             self.clear(node, AlarmKind::Corrupt, rows);
         }

@@ -8,7 +8,7 @@ use crate::{ClusterId, Epoch, Hash, NodeId, Stamp, Term};
 /// A change of the cluster partition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// A node tells what it runs. Also names the cluster, the first time.
+    /// Records a node's description of itself. The first such command also sets the cluster's id.
     DescribeNode {
         /// The leader's clocks.
         stamp: Stamp,
@@ -19,7 +19,7 @@ pub enum Command {
         /// The node's addresses, version and feature level.
         facts: NodeFacts,
     },
-    /// A node is out for good and may not come back under its id.
+    /// Removes a node permanently. Its id cannot be reused.
     RemoveNode {
         /// The leader's clocks.
         stamp: Stamp,
@@ -27,10 +27,10 @@ pub enum Command {
         node: NodeId,
         /// The principal that removed the node.
         actor: String,
-        /// Why.
+        /// The operator's reason.
         reason: String,
     },
-    /// A new node may join, once, with a secret. Takes the place of an earlier invitation of the same node.
+    /// Allows a new node to join once, with a secret. Replaces an earlier invitation of the same node.
     InviteNode {
         /// The leader's clocks.
         stamp: Stamp,
@@ -38,57 +38,57 @@ pub enum Command {
         node: NodeId,
         /// SHA-256 of the secret in its join token.
         secret: Hash,
-        /// For how long, in ms of mesh time.
+        /// Validity period, in ms of mesh time.
         ttl_ms: u64,
         /// The principal that invited the node.
         actor: String,
-        /// Why.
+        /// The operator's reason.
         reason: String,
     },
-    /// A node makes use of its invitation. It becomes a member by a change of Raft's own membership, which follows.
+    /// Redeems a node's invitation. A Raft membership change follows and makes the node a member.
     AdmitNode {
         /// The leader's clocks.
         stamp: Stamp,
         /// The node.
         node: NodeId,
-        /// SHA-256 of the secret that it showed.
+        /// SHA-256 of the secret that the node presented.
         secret: Hash,
         /// `host:port` of its API.
         api: String,
         /// `host:port` of its node-to-node port.
         raft: String,
     },
-    /// Something is wrong with a node.
+    /// Raises an alarm for a node.
     RaiseAlarm {
         /// The leader's clocks.
         stamp: Stamp,
         /// The node.
         node: NodeId,
-        /// What.
+        /// The kind of alarm.
         kind: AlarmKind,
-        /// With measured value and limit, in one line.
+        /// One line with the measured value and the limit.
         detail: String,
     },
-    /// It is well again, or an operator says so.
+    /// Clears an alarm, because the node has recovered or an operator disarmed it.
     ClearAlarm {
         /// The leader's clocks.
         stamp: Stamp,
         /// The node.
         node: NodeId,
-        /// What.
+        /// The kind of alarm.
         kind: AlarmKind,
         /// The principal that cleared the alarm.
         actor: String,
-        /// Why.
+        /// The reason for clearing it.
         reason: String,
     },
-    /// A node proves itself by another key from now on. Since feature level 3.
+    /// Records the key that a node authenticates with from now on. Since feature level 3.
     RecordKey {
         /// The leader's clocks.
         stamp: Stamp,
         /// The node.
         node: NodeId,
-        /// The key, as its certificate has it.
+        /// The key from its certificate.
         key: MemberKey,
     },
     /// Keeps this cluster from being active. Ignored if it already has the superseding term. Since feature level 3.
@@ -127,7 +127,7 @@ pub enum Command {
 }
 
 impl Command {
-    /// The feature level that a program has to know to apply it.
+    /// Returns the feature level needed to apply the command.
     #[must_use]
     pub fn level(&self) -> u32 {
         match self {
@@ -145,7 +145,7 @@ impl Command {
         }
     }
 
-    /// Returns true if it is what a node reports of itself, so that the node may carry it to the leader.
+    /// Returns true if the command is a node's report about itself, which that node may forward to the leader.
     #[must_use]
     pub fn is_report_of(&self, reporter: NodeId) -> bool {
         match self {
@@ -165,7 +165,7 @@ impl Command {
         }
     }
 
-    /// The leader's clocks, to be stamped when it is proposed.
+    /// Returns the timestamps, for the leader to set when it proposes the command.
     pub fn stamp_mut(&mut self) -> &mut Stamp {
         match self {
             Self::DescribeNode { stamp, .. }

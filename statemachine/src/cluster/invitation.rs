@@ -1,37 +1,37 @@
-//! Leave for a new node to join, once.
+//! Single-use invitations for new nodes.
 
 use serde::{Deserialize, Serialize};
 
 use crate::Hash;
 
-/// Leave for a new node to join, once.
+/// Allows a new node to join once.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Invitation {
     /// SHA-256 of the secret in its join token.
     pub secret: Hash,
-    /// Until when, in ms of mesh time.
+    /// Expiry, in ms of mesh time.
     pub expires_ms: u64,
-    /// The endpoints of the node that made use of it, API and node-to-node; absent while nobody has.
+    /// The API and node-to-node endpoints of the node that used the invitation, or `None` if it is unused.
     pub used_by: Option<(String, String)>,
 }
 
-/// Why a node may not join.
+/// The reason why a node may not join.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum InvitationRefused {
-    /// Nobody invited it, or the secret is another.
+    /// The node has no invitation, or the secret is wrong.
     Unknown,
-    /// The time is over.
+    /// The invitation has expired.
     Expired,
     /// A node with other endpoints has used it.
     Used,
 }
 
 impl Invitation {
-    /// Whether a node may join with this secret: true the first time, false when the same node asks again, because it
-    /// never heard the answer.
+    /// Checks that a node may join with this secret. Returns true on first use, and false if the same node retries
+    /// after a lost response.
     ///
     /// # Errors
-    /// Why not.
+    /// The secret is wrong, the invitation has expired, or another node has used it.
     pub(super) fn judge(
         &self,
         secret: Hash,

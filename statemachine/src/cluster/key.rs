@@ -1,4 +1,4 @@
-//! The key that a member proves itself by.
+//! The keys that members authenticate with.
 
 use std::cmp::Ordering;
 
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Hash;
 
-/// The most keys that are remembered as replaced within one second.
+/// Maximum number of remembered replaced keys whose certificates have the same issue time.
 const REPLACED_MAX: usize = 32;
 
 /// The key of a member's certificate.
@@ -14,22 +14,22 @@ const REPLACED_MAX: usize = 32;
 pub struct MemberKey {
     /// SHA-256 of the public key (`SubjectPublicKeyInfo`, DER).
     pub key: Hash,
-    /// From when on the certificate is valid, in seconds since 1970. The authority signed it.
+    /// Start of the certificate's validity, in seconds since 1970. The CA's signature covers it.
     pub issued_s: u64,
 }
 
-/// The key that the cluster knows a member by. A later certificate over another key replaces it.
+/// A member's key as recorded by the cluster. A later certificate for another key replaces it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownKey {
-    /// The key in force.
+    /// The current key.
     pub current: MemberKey,
-    /// Keys that were replaced although their certificates are dated like the current one: some authorities date
-    /// certificates to the day. All others are refused by their date.
+    /// Replaced keys whose certificates have the same issue time as the current one. Some CAs round that time to the
+    /// day. All other replaced keys are rejected by their issue time.
     pub replaced: Vec<Hash>,
 }
 
 impl KnownKey {
-    /// The first key of a member that the cluster hears of.
+    /// Creates the record for a member's first key.
     #[must_use]
     pub const fn first(key: MemberKey) -> Self {
         Self {
@@ -38,7 +38,7 @@ impl KnownKey {
         }
     }
 
-    /// Returns true if the member may show a certificate: one over the current key, or one that was issued later.
+    /// Returns true if the member may present this certificate: it is for the current key, or was issued later.
     #[must_use]
     pub fn admits(&self, shown: &MemberKey) -> bool {
         let is_later = match shown.issued_s.cmp(&self.current.issued_s) {
@@ -49,8 +49,8 @@ impl KnownKey {
         shown.key == self.current.key || is_later
     }
 
-    /// Returns the key to record once the member uses another certificate. `None` if that changes nothing, or if the shown key
-    /// was replaced itself.
+    /// Returns the record to store after the member presents another certificate. Returns `None` if nothing changes, or
+    /// if the presented key was already replaced.
     #[must_use]
     pub fn followed_by(&self, shown: &MemberKey) -> Option<Self> {
         let is_same = shown.key == self.current.key;

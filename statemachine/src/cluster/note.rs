@@ -7,12 +7,13 @@ use serde::{Deserialize, Serialize};
 use super::{ClusterState, Outcome, Row, put};
 use crate::{Hash, NodeId, Origin, audit, rows::RowChange};
 
-/// The time for which an endorsement counts, in ms.
+/// Validity period of an endorsement, in ms.
 pub const ENDORSEMENT_TTL_MS: u64 = 15 * 60_000;
-/// The most notes of refusals per hour. The trail is never pruned, so refused callers must not be able to fill it.
+/// Maximum number of refusal notes per hour. The trail is never pruned, so rejected callers must not be able to fill
+/// it.
 pub const REFUSAL_NOTES_PER_HOUR: usize = 12;
 const HOUR_MS: u64 = 3_600_000;
-/// The most endorsements that are kept. One more drops the oldest.
+/// Maximum number of stored endorsements. Adding another drops the oldest.
 const ENDORSEMENTS_MAX: usize = 64;
 const RECENT_KEY: &[u8] = b"t";
 
@@ -38,20 +39,20 @@ pub struct Note {
 /// The kind of a [`Note`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NoteKind {
-    /// The leader makes a change. This uses up the endorsements of the same action and target.
+    /// The leader makes a change. This consumes the endorsements of the same action and target.
     Change,
-    /// An admin asked for a change that needs more persons.
+    /// An admin requested a change that needs more approvers.
     Endorsement,
-    /// A node acts on its own, as for a backup or a log level. A follower may carry this to the leader.
+    /// A node acts on its own, as for a backup or a log level. A follower may forward this to the leader.
     NodeReport,
-    /// A node refused requests. A follower may carry this to the leader. Apply drops notes over the hourly limit.
+    /// A node refused requests. A follower may forward this to the leader. Apply drops notes over the hourly limit.
     Refusals,
-    /// The cluster was promoted in an emergency. Apply writes this note, which uses up all endorsements.
+    /// The cluster was promoted in an emergency. Apply writes this note, which consumes all endorsements.
     Takeover,
 }
 
 impl Note {
-    /// The longest text of a note, in bytes.
+    /// Maximum length of each text in a note, in bytes.
     pub const TEXT_BYTES_MAX: usize = 2048;
 
     /// Builds a note about a request. Texts are cut to [`Self::TEXT_BYTES_MAX`].

@@ -1,32 +1,32 @@
-//! The table of formats: everything that one release writes and another may read, and in which versions.
+//! The table of formats that one release writes and another may read, with their versions.
 //!
-//! To change an encoding, add a version at the end of its format's row, with the feature level that is open and with
-//! both conversions. Below that level the version before is written, which is what older nodes read. Writers that name no
-//! level ([`encode`](super::encode)) write the first version: have them name the mesh's.
+//! To change an encoding, append a version to its format's row, with the unreleased feature level and both conversions.
+//! Below that level the previous version is written, so older nodes can still read it. [`encode`](super::encode) always
+//! writes the first version, so change its callers to pass the mesh's level.
 //!
-//! Enums need no new version: they grow by variants at their end, which are used from a feature level on. That is also how
-//! idempotency keys and the cluster's own audit chain grow. Both are encoded again later to be hashed, without their level.
+//! Enums need no new version: append variants, and use them only from a given feature level. Idempotency keys and the
+//! cluster's audit chain must grow this way. Both are re-encoded later for hashing, without their level.
 
 use super::Error;
 
-/// A format of what is stored, replicated or handed out.
+/// A format of data that is stored, replicated or given to clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Format {
     /// A log entry of the state machine ([`crate::Entry`]).
     Entry,
     /// A current record ([`crate::Record`]).
     Record,
-    /// A remembered idempotency key.
+    /// A stored idempotency key.
     Idempotency,
-    /// A request that waits for approval, as it is hashed.
+    /// A request pending approval, as encoded for hashing.
     Request,
-    /// All of one revision ([`crate::Unit`]).
+    /// A complete revision ([`crate::Unit`]).
     Unit,
     /// The head of the mesh state: position, time, chain.
     Head,
     /// A record or audit entry of the cluster partition.
     Cluster,
-    /// A row of the log, around whatever the entry holds.
+    /// A row of the Raft log, which wraps an entry.
     LogRow,
     /// Raft's own bookkeeping: votes, log ids, membership.
     Raft,
@@ -38,13 +38,13 @@ pub enum Format {
     Backup,
     /// Opaque tokens handed to clients: cursors, resume tokens.
     Token,
-    /// The layout of a store of consensus.
+    /// The layout of a Raft store.
     Store,
     /// The file that names the owner of a data directory.
     Directory,
     /// An export of the audit trail.
     AuditExport,
-    /// The file in which the SDK keeps a map of shards.
+    /// The file in which the SDK caches a shard map.
     ShardMap,
     /// A message between clusters, or between a cluster and the witness.
     Link,
@@ -52,17 +52,17 @@ pub enum Format {
     Witness,
 }
 
-/// Turns a payload of one version into a payload of the version beside it.
+/// Converts a payload to an adjacent version.
 type Convert = fn(&[u8]) -> Result<Vec<u8>, String>;
 
 /// A version of a format.
 pub(super) struct Version {
     number: u8,
-    /// The feature level from which on it is written.
+    /// The first feature level at which this version is written.
     level: u32,
-    /// Makes a payload of the version before one of this version; the oldest has none.
+    /// Converts a payload from the previous version to this one. `None` for the oldest version.
     pub(super) to_newer: Option<Convert>,
-    /// Makes a payload of this version one of the version before; the oldest has none.
+    /// Converts a payload from this version to the previous one. `None` for the oldest version.
     pub(super) to_older: Option<Convert>,
 }
 
@@ -73,7 +73,7 @@ const FIRST: Version = Version {
     to_older: None,
 };
 
-/// A second version of records for this crate's unit tests, in which the first has one byte more in front.
+/// A second record version for this crate's unit tests. The first version has one extra leading byte.
 #[cfg(test)]
 const PLANTED: Version = Version {
     number: 2,
@@ -87,20 +87,20 @@ const PLANTED: Version = Version {
 
 /// A row of the table.
 struct Row {
-    /// The first byte of a frame, never reused; 0 for files and tokens that are no frames of the codec. Two formats may
-    /// share a byte, since a reader knows which of them it expects.
+    /// The first byte of a frame, never reused. It is 0 for files and tokens that are not codec frames. Two formats may
+    /// share a byte, because a reader knows which one it expects.
     byte: u8,
     /// For messages: "the backup has version 2".
     name: &'static str,
-    /// Every version that is read, oldest first. The last is the one that this program's types encode to.
+    /// Every readable version, oldest first. This build's types encode to the last one.
     versions: &'static [Version],
 }
 
 impl Format {
-    /// The table.
+    /// Returns the format's row in the table.
     ///
-    /// A conversion sees a payload, not its type: a format whose payloads are of several types is split into two rows with
-    /// one first byte before one of the types changes. What is no frame of the codec is converted where it is read.
+    /// A conversion sees a payload but not its type. If a format has several payload types, split it into two rows with
+    /// the same first byte before changing one type. Data that is not a codec frame is converted by its reader.
     const fn row(self) -> Row {
         const fn row(byte: u8, name: &'static str, versions: &'static [Version]) -> Row {
             Row { byte, name, versions }
@@ -131,21 +131,21 @@ impl Format {
         }
     }
 
-    /// The version that is written at a feature level.
+    /// Returns the version that is written at a feature level.
     #[must_use]
     pub fn version(self, level: u32) -> u8 {
         self.split_at(level).0
     }
 
-    /// Checks that this program reads a version.
+    /// Checks that this build can read a version.
     ///
     /// # Errors
-    /// [`Error::Version`], which says what to do.
+    /// Returns [`Error::Version`], whose message includes advice.
     pub fn check(self, version: u64) -> Result<(), Error> {
         self.after(version).map(drop)
     }
 
-    /// The feature levels at which the format came to be written otherwise, newest first.
+    /// Returns the feature levels at which the written version changed, newest first.
     pub(crate) fn levels(self) -> impl Iterator<Item = u32> {
         self.row().versions.iter().rev().map(|version| version.level)
     }
@@ -154,7 +154,7 @@ impl Format {
         self.row().byte
     }
 
-    /// The version that is written at a level, and all later ones.
+    /// Returns the version that is written at a level, and all later versions.
     pub(super) fn split_at(self, level: u32) -> (u8, &'static [Version]) {
         let versions = self.row().versions;
         let allowed = versions.iter().take_while(|version| version.level <= level).count();
@@ -162,7 +162,7 @@ impl Format {
         (written.last().map_or(FIRST.number, |version| version.number), later)
     }
 
-    /// All versions after one that was found.
+    /// Returns all versions newer than `found`.
     pub(super) fn after(self, found: u64) -> Result<&'static [Version], Error> {
         let versions = self.row().versions;
         let at = versions.iter().position(|known| u64::from(known.number) == found);
@@ -170,7 +170,7 @@ impl Format {
         Ok(&versions[at + 1..])
     }
 
-    /// Says that a version is not read, and what to do about it.
+    /// Returns the error message for an unsupported version, with advice.
     pub(super) fn unknown(self, found: u64) -> String {
         let Row { name, versions, .. } = self.row();
         let number = |version: Option<&Version>| version.map_or(0, |version| u64::from(version.number));

@@ -1,4 +1,4 @@
-//! `operations.advance`: the drain controller finishes one step, or says what it waits for.
+//! `operations.advance`: the drain controller finishes one step, or records what the drain waits for.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,10 +9,10 @@ use crate::{
     record::{Kind, OperationKind, OperationState, Peer, PeerStatus, Phase},
 };
 
-/// Finishes a step of a drain and begins the next; the last one makes the peer drained. While the peer holds shards, says what it
-/// waits for where that has changed, and is refused otherwise.
+/// Finishes a step of a drain and begins the next. The last step marks the peer as drained. While the peer holds
+/// shards, the command updates the operation's detail if that has changed, and is rejected otherwise.
 ///
-/// Conditioned on the step, so that a deposed leader's command, or one that was sent twice, is refused.
+/// The command names the step, so a duplicate or a deposed leader's command is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AdvanceDrain {
     /// The operation.

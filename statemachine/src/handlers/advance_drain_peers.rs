@@ -1,4 +1,4 @@
-//! `operations.advance` of an operation that drains several peers.
+//! `operations.advance` for a multi-peer drain.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,14 +12,14 @@ use crate::{
     record::{Kind, Operation, OperationKind, OperationState, Phase, SelectedState, Terms},
 };
 
-/// Takes note of the drains that have ended, and begins as many as there is room for.
+/// Records the drains that have ended, and begins as many new ones as the limits allow.
 ///
-/// Conditioned on the round, so that a deposed leader's command, or one that was sent twice, is refused.
+/// The command names the round, so a duplicate or a deposed leader's command is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AdvanceDrainPeers {
     /// The operation.
     pub operation: OperationId,
-    /// The round that the operation is at.
+    /// The operation's current round.
     pub round: u32,
 }
 
@@ -67,8 +67,8 @@ impl Handler for AdvanceDrainPeers {
                 parent: Some(before.id.clone()),
                 ..Terms::default()
             };
-            // It is done in the name of whoever asked for all of it, not of the controller.
-            effects = effects.and(in_the_name_of(before, started(view, peer, id.clone(), terms)));
+            // Attribute the drain to the parent operation's requester, not to the controller.
+            effects = effects.and(attribute_to_parent(before, started(view, peer, id.clone(), terms)));
             (selected.state, selected.operation) = (SelectedState::Draining, Some(id));
         }
         let mut operation = before.clone();
@@ -92,8 +92,8 @@ impl Handler for AdvanceDrainPeers {
     }
 }
 
-/// The operations and peers of a drain with actor, reason and ticket of the operation that it is a part of.
-fn in_the_name_of(parent: &Operation, mut effects: Effects) -> Effects {
+/// Copies the parent operation's actor, reason and ticket into the records of a child drain.
+fn attribute_to_parent(parent: &Operation, mut effects: Effects) -> Effects {
     for record in &mut effects.puts {
         match record {
             Record::Operation(operation) => {
@@ -109,7 +109,7 @@ fn in_the_name_of(parent: &Operation, mut effects: Effects) -> Effects {
     effects
 }
 
-/// Ends the operation, for good if every peer is drained.
+/// Ends the operation. It succeeds if every peer is drained.
 fn finish(view: &View<'_>, operation: &mut Operation) -> Event {
     let left: Vec<String> = drain_peers::selection(operation)
         .into_iter()

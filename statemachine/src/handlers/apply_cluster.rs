@@ -7,15 +7,15 @@ use crate::{
     record::{Cluster, ClusterPhase, ClusterSpec, Kind, Meta},
 };
 
-/// Writes a cluster's descriptor, whole. A cluster that is new begins passive; only promoting and demoting make one
-/// active or take that away.
+/// Creates or replaces a cluster's descriptor. A new cluster starts as passive. Only promotion and demotion change
+/// which cluster is active.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApplyCluster {
     /// The cluster.
     pub id: ClusterId,
-    /// What is said about it.
+    /// Its descriptor.
     pub spec: ClusterSpec,
-    /// What it shall be; as it is where absent.
+    /// The desired state, or `None` to keep the current one.
     pub state: Option<ClusterPhase>,
 }
 
@@ -43,7 +43,7 @@ impl Handler for ApplyCluster {
         let from = before.map_or(ClusterPhase::Passive, |before| before.state);
         let to = self.state.unwrap_or(from);
         let cluster = || self.id.clone();
-        // There is one active cluster at any time.
+        // Exactly one cluster is active at any time.
         let stays = is_legal(from, to) || from != ClusterPhase::Active;
         let others = view.mesh.clusters_after(None);
         let others = others.filter(|other| other.id != self.id && other.state == ClusterPhase::Active);
@@ -87,7 +87,7 @@ impl Handler for ApplyCluster {
     }
 }
 
-/// What an operator may do to a cluster's state by writing its descriptor.
+/// Returns true if an operator may make this state transition by writing the descriptor.
 fn is_legal(from: ClusterPhase, to: ClusterPhase) -> bool {
     match (from, to) {
         (ClusterPhase::Passive, ClusterPhase::Maintenance) | (ClusterPhase::Maintenance, ClusterPhase::Passive) => true,

@@ -8,8 +8,8 @@ use crate::{
 
 /// Refuses the requester, and an approver who may be the same person as the requester or an earlier approver.
 ///
-/// A certificate that no binding gives a subject goes by its own name, `spiffe://…`. Such a name cannot be compared with a
-/// subject.
+/// A certificate without a binding to a subject is identified by its own name, `spiffe://…`. Such a name cannot be
+/// compared with a subject.
 pub(super) fn check_another_person<'a>(
     view: &View<'_>,
     id: &ApprovalId,
@@ -52,7 +52,7 @@ pub(super) fn check_scope(view: &View<'_>, approvers: Approvers, held: Scope) ->
     })
 }
 
-/// Refuses an approver whose approval counts already.
+/// Refuses an approver whose approval is already counted.
 pub(super) fn check_not_counted<'a>(
     view: &View<'_>,
     id: &ApprovalId,

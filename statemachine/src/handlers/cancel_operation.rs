@@ -46,7 +46,7 @@ impl Handler for CancelOperation {
             }
         })?;
         let unwound = match &operation.kind {
-            // No rule of its own: a peer that is being drained is there.
+            // This needs no rule of its own: a draining peer always exists.
             OperationKind::DrainPeer(id) => {
                 view.mesh
                     .peer(id)

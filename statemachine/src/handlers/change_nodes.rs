@@ -10,13 +10,13 @@ use crate::{
     record::{Approval, ApprovalState, Approvers, Kind},
 };
 
-/// The most bytes of subject and terms together.
+/// Maximum combined size of subject and terms, in bytes.
 const BYTES_MAX: usize = 1024;
 
-/// Asks leave to change the nodes of a cluster, and notes the change in the audit trail.
+/// Requests permission to change the nodes of a cluster, and records the change in the audit trail.
 ///
-/// Members are no part of the mesh state, so the node that proposes this makes the change once it has leave. If it needs
-/// approval, the approval is a permit: the requester repeats the request, and the change is made once.
+/// Members are not part of the mesh state, so the proposing node makes the change once it is permitted. If the change
+/// needs approval, the approval is a single-use permit: the requester repeats the request to use it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeNodes {
     /// The kind of change.

@@ -7,18 +7,18 @@ use crate::{
     record::{Certificate, Checkpoint, Kind, Meta},
 };
 
-/// The largest certificate, and the largest signature, in bytes.
+/// Maximum size of the certificate and of the signature, in bytes.
 const SIGNED_BYTES_MAX: usize = 4096;
 
-/// Records the leader's signature over the chain at a revision. Who reads it checks the signature; apply checks only
-/// that what was signed is the chain.
+/// Records the leader's signature over the chain at a revision. Apply checks only that the signed hash matches the
+/// chain. Readers verify the signature.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckpointAudit {
     /// The revision whose chain hash was signed.
     pub revision: Revision,
     /// The chain's hash after it.
     pub hash: Hash,
-    /// Who signed.
+    /// The signing node.
     pub node: NodeId,
     /// The signer's certificate, DER.
     #[serde(with = "serde_bytes")]

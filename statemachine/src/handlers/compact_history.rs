@@ -7,22 +7,22 @@ use crate::{
     record::{Checkpoint, Kind, Mesh},
 };
 
-/// The most checkpoints that one command takes away; those that are left go with the next.
+/// Maximum number of checkpoints that one command deletes. The next command deletes the rest.
 const CHECKPOINTS_PER_COMMAND_MAX: usize = 900;
 
-/// Lets go of history and audit below a revision. The floor comes to rest right above a signed checkpoint, at or below
-/// what was asked for, so that what is kept can still be verified from a signature on.
+/// Discards history and audit records below a revision. The new floor is directly above a signed checkpoint, at or
+/// below the requested revision. The remaining history can therefore still be verified from a signature.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CompactHistory {
     /// The mesh.
     pub mesh: MeshId,
     /// The oldest revision that has to be kept.
     pub to: Revision,
-    /// The mesh time of that revision, as whoever proposes this read it from the history.
+    /// The mesh time of that revision, which the proposer read from the history.
     pub to_mesh_time_ms: u64,
 }
 
-/// A length of time as checks show it.
+/// A duration, formatted for checks.
 struct Ms(u64);
 
 impl std::fmt::Display for Ms {

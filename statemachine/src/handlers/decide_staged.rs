@@ -9,29 +9,29 @@ use crate::{
     staging,
 };
 
-/// Agrees to a request that waits. The last who has to agree carries it out, in the same commit.
+/// Approves a pending request. The last required approval executes it in the same commit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApproveStaged {
     /// The request.
     pub id: ApprovalId,
-    /// What whoever agrees may do.
+    /// The approver's scope.
     pub scope: Scope,
 }
 
-/// Says no to a request that waits, or takes it back.
+/// Rejects a pending request. If the caller is the requester, withdraws it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RejectStaged {
     /// The request.
     pub id: ApprovalId,
-    /// What whoever says no may do.
+    /// The caller's scope.
     pub scope: Scope,
 }
 
-/// Ends what waits in vain: requests that nobody decided in time, and those whose records have changed since.
+/// Ends pending requests that have expired, or whose records have changed since they were staged.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndStaged {}
 
-/// The most requests that one command ends.
+/// Maximum number of requests that one command ends.
 const ENDED_PER_COMMAND_MAX: usize = 100;
 
 impl Handler for ApproveStaged {
@@ -61,12 +61,12 @@ impl Handler for ApproveStaged {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        let mut approval = open(view, &self.id)?.clone();
+        let mut approval = decidable_request(view, &self.id)?.clone();
         let actor = &view.origin.actor;
         let earlier = approval.decisions.iter().filter(|decision| decision.agrees);
         let earlier = earlier.map(|decision| decision.actor.as_str());
         check_another_person(view, &self.id, approval.requester(), earlier)?;
-        // Rules that have become stricter count for what waits already; laxer ones do not.
+        // A rule that has become stricter applies to pending requests. A laxer one does not.
         approval.approvers = approval.approvers.max(approval.command.handler().approvers(view.mesh));
         check_scope(view, approval.approvers, self.scope)?;
         let scope = approval.approvers.scope();
@@ -79,15 +79,15 @@ impl Handler for ApproveStaged {
             actor: actor.clone(),
         };
         if approval.agreed() < approval.approvers.count() {
-            // Nobody is asked to agree to what cannot be carried out.
-            fresh(view, staging::replan(view.mesh, &approval))?;
+            // Do not collect approvals for a request that can no longer be executed.
+            check_fresh(view, staging::replan(view.mesh, &approval))?;
             return Ok(Effects::default().event(given).put(Record::Approval(approval.into())));
         }
-        let mut effects = fresh(view, staging::execute(view, &approval))?;
+        let mut effects = check_fresh(view, staging::execute(view, &approval))?;
         effects.events.insert(0, given);
         approval.detail = staging::carried_out(&approval);
         if approval.command.handler().is_made_outside() {
-            // Nothing is done yet: the approval is the requester's leave to do it.
+            // Nothing has changed yet: the approval permits the requester to make the change.
             approval.expires_ms = view
                 .stamp
                 .mesh_time_ms
@@ -123,7 +123,7 @@ impl Handler for RejectStaged {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        let mut approval = open(view, &self.id)?.clone();
+        let mut approval = decidable_request(view, &self.id)?.clone();
         let actor = &view.origin.actor;
         if approval.requester() == actor {
             approval.detail = format!("taken back by {actor}");
@@ -181,8 +181,8 @@ impl Effects {
     }
 }
 
-/// The request, if it can still be decided.
-fn open<'a>(view: &View<'a>, id: &ApprovalId) -> Result<&'a Approval, Rejection> {
+/// Returns the request if it can still be decided.
+fn decidable_request<'a>(view: &View<'a>, id: &ApprovalId) -> Result<&'a Approval, Rejection> {
     let found = view.mesh.approval(id);
     let there = found.is_some();
     let missing = || Rejection::NotFound {
@@ -214,13 +214,13 @@ fn open<'a>(view: &View<'a>, id: &ApprovalId) -> Result<&'a Approval, Rejection>
     if state == ApprovalState::Stale {
         let why = found.detail.clone();
         let approval = id.clone();
-        return fresh(view, Err(Rejection::ApprovalStale { approval, why }));
+        return check_fresh(view, Err(Rejection::ApprovalStale { approval, why }));
     }
     Ok(found)
 }
 
-/// Notes whether a request would still do what it was asked to.
-fn fresh<T>(view: &View<'_>, planned: Result<T, Rejection>) -> Result<T, Rejection> {
+/// Records the check that a request would still have its original effects.
+fn check_fresh<T>(view: &View<'_>, planned: Result<T, Rejection>) -> Result<T, Rejection> {
     let checked = planned.as_ref().map(drop).map_err(Clone::clone);
     view.check_form(check::APPROVAL_FRESH, checked)?;
     planned

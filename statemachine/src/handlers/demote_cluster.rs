@@ -8,7 +8,7 @@ use crate::{
     record::{ClusterPhase, Kind},
 };
 
-/// Makes the active cluster a passive one. Refused while there is no other that could take over.
+/// Makes the active cluster passive. Rejected if no other cluster could take over.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DemoteCluster {
     /// The cluster.
@@ -47,7 +47,7 @@ impl Handler for DemoteCluster {
                 to: ClusterPhase::Passive,
             },
         )?;
-        // There is one active cluster at any time.
+        // Exactly one cluster is active at any time.
         view.check(
             check::ACTIVE_CLUSTER_LEFT,
             u8::from(from != ClusterPhase::Active),

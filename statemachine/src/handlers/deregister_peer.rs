@@ -24,7 +24,7 @@ impl Handler for DeregisterPeer {
         Some((Kind::Peer, self.id.to_string()))
     }
 
-    /// Taking away a peer that serves takes it out of service, as a drain does.
+    /// Deregistering a serving peer takes it out of service, so the approval rule for drains also applies.
     fn approvers(&self, mesh: &MeshState) -> Approvers {
         let own = protection::approvers(mesh, self.action());
         let serves = |peer: &Peer| peer.status != PeerStatus::Drained && peer.health != Health::Dead;

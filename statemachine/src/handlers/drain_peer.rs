@@ -12,25 +12,26 @@ use crate::{
     rejection::check_duration,
 };
 
-/// How long a drain may be given, in ms: a second to thirty days.
+/// Allowed range of a drain's deadline, in ms: one second to thirty days.
 pub const DEADLINE_MS: RangeInclusive<u64> = 1_000..=2_592_000_000;
 
-/// Starts moving everything off a peer, as an operation. A peer that is draining or drained stays as it is: asking
-/// twice follows the operation that is there.
+/// Starts an operation that moves everything off a peer. If the peer is already draining or drained, nothing changes,
+/// and the caller follows the existing operation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DrainPeer {
     /// The peer.
     pub id: PeerId,
 }
 
-/// The same on terms. For a peer that is draining, they become those of the operation that is there.
+/// Drains a peer with a deadline or by force. If the peer is already draining, the terms apply to the existing
+/// operation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DrainPeerWithTerms {
     /// The peer.
     pub id: PeerId,
-    /// How long it may take, in ms of mesh time from now.
+    /// The deadline, in ms of mesh time from now.
     pub deadline_ms: Option<u64>,
-    /// Do not wait for what cannot be moved.
+    /// Do not wait for shards that cannot be moved.
     pub forced: bool,
 }
 
@@ -117,7 +118,7 @@ pub(super) fn terms(view: &View<'_>, deadline_ms: Option<u64>, forced: bool) -> 
     }
 }
 
-/// Puts the drain of a peer that runs on other terms.
+/// Changes the terms of a peer's running drain.
 fn change_terms(view: &View<'_>, peer: &Peer, terms: &Terms) -> Effects {
     let operation = peer.operation.as_ref().and_then(|id| view.mesh.operation(id));
     let Some(before) = operation.filter(|operation| operation.state == OperationState::Running) else {
@@ -135,16 +136,16 @@ fn change_terms(view: &View<'_>, peer: &Peer, terms: &Terms) -> Effects {
     Effects::default().put(Record::Operation(after.into()))
 }
 
-/// Begins the drain of one peer that is not set aside yet.
+/// Begins the drain of a peer that is not yet draining or drained.
 fn begin(view: &View<'_>, before: &Peer, terms: Terms) -> Result<Effects, Rejection> {
     check_operations_limit(view)?;
-    // A setting of level 2: 0 below it.
+    // This setting exists since feature level 2, and is 0 below it.
     let needed = if terms.forced {
         0
     } else {
         view.mesh.settings().peers_active_min
     };
-    // Nothing can fail without the rule; who looks at the checks is shown it all the same.
+    // With a minimum of 0 the check cannot fail, but a preview still shows it.
     if needed > 0 || view.checks.is_some() {
         check_active_left(view, &BTreeSet::from([&before.id]), needed)?;
     }
@@ -156,7 +157,7 @@ fn begin(view: &View<'_>, before: &Peer, terms: Terms) -> Result<Effects, Reject
     Ok(make_room(view, 1).and(started(view, before, id, terms)))
 }
 
-/// Refuses where a cluster would be left with too few active peers.
+/// Rejects the drain if a cluster would be left with too few active peers.
 pub(super) fn check_active_left(view: &View<'_>, going: &BTreeSet<&PeerId>, needed: u64) -> Result<(), Rejection> {
     let Some(worst) = drain_peers::active_left(view.mesh, going, needed) else {
         return Ok(());
@@ -174,7 +175,7 @@ pub(super) fn check_active_left(view: &View<'_>, going: &BTreeSet<&PeerId>, need
     )
 }
 
-/// The first step of a drain: the peer takes no new work, and the operation is there.
+/// Returns the first step of a drain: the peer stops accepting new work, and the operation is created.
 pub(super) fn started(view: &View<'_>, before: &Peer, id: OperationId, mut terms: Terms) -> Effects {
     let plan = drain::plan(view.mesh, before);
     let mut detail = String::new();
@@ -211,8 +212,8 @@ pub(super) fn started(view: &View<'_>, before: &Peer, id: OperationId, mut terms
         .put(Record::Operation(operation.into()))
 }
 
-/// Takes ended operations away where there are as many as are kept: two for each that comes, so that a lowered limit is
-/// reached in time.
+/// Deletes ended operations if the retention limit is reached. It deletes two for each new one, so the count converges
+/// to a lowered limit.
 pub(super) fn make_room(view: &View<'_>, coming: usize) -> Effects {
     let limit = view.mesh.settings().operations_max;
     let after = view.mesh.operation_count().saturating_add(coming as u64);

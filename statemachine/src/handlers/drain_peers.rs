@@ -15,21 +15,21 @@ use crate::{
     selector::Selector,
 };
 
-/// The longest selector of such an operation, in bytes: it is part of the operation's record.
+/// Maximum length of the selector, in bytes. It is stored in the operation's record.
 pub const SELECTOR_BYTES_MAX: usize = 512;
 
-/// Drains all peers that a selector selects when this is committed, a few at a time, as one operation.
+/// Drains all peers that match a selector at commit time, a few at a time, as one operation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DrainPeers {
-    /// Which peers, by their labels.
+    /// The label selector.
     pub selector: String,
-    /// The most that are drained at the same time.
+    /// Maximum number of peers that drain concurrently.
     pub at_once: u32,
-    /// How long all of it may take, in ms of mesh time from now.
+    /// The deadline of the whole operation, in ms of mesh time from now.
     pub deadline_ms: Option<u64>,
-    /// Do not wait for what cannot be moved, nor keep a cluster's last peers.
+    /// Do not wait for shards that cannot be moved, and ignore the minimum of active peers per cluster.
     pub forced: bool,
-    /// Where it is not empty: exactly these peers have to be selected, in order of id.
+    /// If not empty, the selector must match exactly these peers, ordered by id.
     pub expected: Vec<PeerId>,
 }
 

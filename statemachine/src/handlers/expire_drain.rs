@@ -12,8 +12,8 @@ use crate::{
     record::{Kind, OperationKind, OperationState},
 };
 
-/// Fails a drain that has not ended by its deadline, and returns the peer to the status that it had before: a window
-/// that was missed must not leave behind a peer that nobody counts on. Refused before the deadline.
+/// Fails a drain that has missed its deadline, and restores the peer's previous status. A missed maintenance window
+/// must not leave the peer out of service. Rejected before the deadline.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExpireDrain {
     /// The operation.
@@ -51,7 +51,7 @@ impl Handler for ExpireDrain {
                 let why = format!("the deadline passed at the step \"{name}\": {left} were left");
                 Ok(unwind(view, peer(view, id)?, OperationState::Failed, &why))
             }
-            // It has no deadline.
+            // These operations do not expire through this command.
             OperationKind::ShapeNamespace(_) | OperationKind::Failover { .. } => Ok(Effects::unchanged()),
             OperationKind::DrainPeers(selection) => {
                 let why = "the deadline passed";

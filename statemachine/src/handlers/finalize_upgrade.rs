@@ -9,8 +9,8 @@ use crate::{
     selector::{QUOTES_SINCE, Selector, requote},
 };
 
-/// Raises the feature level by one or more. Whoever proposes it has seen that every node of the cluster can follow; from
-/// here on no older program can.
+/// Raises the feature level. The proposer has checked that every node of the cluster supports the new level.
+/// Afterwards, older releases can no longer apply the log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FinalizeUpgrade {
     /// The mesh.
@@ -19,8 +19,8 @@ pub struct FinalizeUpgrade {
     pub to: u32,
 }
 
-/// The highest level that a rejection names. It is hashed with the unit, so it follows from the level in force and not from
-/// the program that applies it: releases that run side by side name the same.
+/// Returns the highest level that a rejection names. The rejection is hashed with the unit, so the value must depend on
+/// the current level and not on the build. Releases that run side by side then agree.
 const fn known_at(current: u32) -> u32 {
     // The first release knew levels 1 and 2.
     if current < 2 { 2 } else { current }
@@ -73,14 +73,15 @@ impl Handler for FinalizeUpgrade {
     }
 }
 
-/// The most namespaces that are changed with the level.
+/// Maximum number of namespaces that are rewritten when the level is raised.
 const REQUOTED_MAX: usize = crate::CHANGES_MAX / 2;
 
-/// The namespaces whose selectors have quotes, with selectors that go on selecting the same peers.
+/// Returns the namespaces whose selectors contain quotes, rewritten so that they select the same peers at the new
+/// level.
 fn requoted(mesh: &MeshState) -> impl Iterator<Item = Namespace> {
     let requoted = mesh.namespaces_after(None).filter_map(|namespace| {
         let mut after = Namespace::clone(namespace);
-        // A reshaping that is given up returns to the description before it.
+        // A cancelled reshape restores the previous spec, so rewrite that too.
         let before = after.target.as_mut().map(|target| &mut target.before);
         for spec in std::iter::once(&mut after.spec).chain(before) {
             let peers = requote(&spec.peers);

@@ -8,25 +8,25 @@ use crate::{
     record::{Kind, Shard, ShardId, ShardStatus},
 };
 
-/// What is to be done with a shard.
+/// A change of a shard's status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Hold {
-    /// It stays where it is, and is served.
+    /// Pins the shard to its owner, which keeps serving it.
     Pause,
-    /// It may be moved again.
+    /// Allows the shard to move again.
     Resume,
-    /// Nobody serves it: the token of its owner is no longer good.
+    /// Takes the shard out of service and invalidates its owner's fencing token.
     Disable,
-    /// Its owner serves it again, under a new token.
+    /// Lets the owner serve the shard again, with a new fencing token.
     Enable,
 }
 
-/// Pauses, resumes, disables or enables a shard. Asking for what is so already changes nothing.
+/// Pauses, resumes, disables or enables a shard. If the shard already has the requested status, nothing changes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HoldShard {
     /// The shard.
     pub id: ShardId,
-    /// What is to be done with it.
+    /// The change to make.
     pub hold: Hold,
 }
 

@@ -7,26 +7,26 @@ use crate::{
     record::{Attributes, Cluster, ClusterPhase, ClusterSpec, Config, Fencing, Kind, Mesh, Meta, Overrides},
 };
 
-/// Begins a mesh: its first timeline at epoch 1, with this cluster active.
+/// Initializes a mesh: its first timeline at epoch 1, with this cluster active.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InitMesh {
     /// The mesh.
     pub mesh: MeshId,
     /// The cluster that is active.
     pub cluster: ClusterId,
-    /// Random.
+    /// The first timeline's id, drawn at random.
     pub timeline: TimelineId,
     /// Settings that differ from their defaults.
     pub settings: Overrides,
-    /// The level to begin at: [`FEATURE_LEVEL`] of whoever proposes it. Stamped, since the entry may be applied again by
-    /// a newer program.
+    /// The initial feature level: the proposer's [`FEATURE_LEVEL`]. It is part of the command because a newer build may
+    /// replay the entry.
     pub feature_level: u32,
 }
 
-/// The highest level of behaviour that this program can follow, and the level of a mesh that it begins.
+/// The highest feature level that this build supports. New meshes start at this level.
 pub const FEATURE_LEVEL: u32 = 3;
 
-/// Who answers for the first cluster until an operator names somebody.
+/// The owner of the first cluster until an operator sets one.
 const FIRST_OWNER: &str = "operators";
 
 /// The descriptor of a cluster that no operator has described yet.

@@ -1,4 +1,5 @@
-//! One file per command. Each knows its own fields and rules, and nothing of the pipeline.
+//! Command handlers, one file per command. A handler defines its fields and rules, and does not depend on the apply
+//! pipeline.
 
 mod advance_drain;
 mod advance_drain_peers;
@@ -94,11 +95,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     ClusterId, Effects, NamespaceId, OperationId, PeerId, Record, Rejection, Rule, View, check,
-    plan::{drain, holders::Holders, shards::somebody_takes},
+    plan::{drain, holders::Holders, shards::has_eligible_target},
     record::{Cluster, Health, Namespace, Operation, OperationKind, OperationState, Peer, PeerStatus, Shard, ShardId},
 };
 
-/// What is there, or the refusal that says there is none.
+/// Returns the value, or a `NotFound` rejection.
 fn found<T>(view: &View<'_>, rule: &'static Rule, found: Option<T>, kind: &str, id: &str) -> Result<T, Rejection> {
     let missing = || Rejection::NotFound {
         kind: kind.to_owned(),
@@ -108,18 +109,18 @@ fn found<T>(view: &View<'_>, rule: &'static Rule, found: Option<T>, kind: &str, 
     found.ok_or_else(missing)
 }
 
-/// The peer, or the refusal that says there is none.
+/// Returns the peer, or a `NotFound` rejection.
 fn peer<'a>(view: &View<'a>, id: &PeerId) -> Result<&'a Peer, Rejection> {
     found(view, check::PEER_EXISTS, view.mesh.peer(id), "peer", id.as_str())
 }
 
-/// The operation, or the refusal that says there is none.
+/// Returns the operation, or a `NotFound` rejection.
 fn operation<'a>(view: &View<'a>, id: &OperationId) -> Result<&'a Operation, Rejection> {
     let operation = view.mesh.operation(id);
     found(view, check::OPERATION_EXISTS, operation, "operation", id.as_str())
 }
 
-/// The cluster's descriptor, or the refusal that says there is none.
+/// Returns the cluster's descriptor, or a `NotFound` rejection.
 fn cluster<'a>(view: &View<'a>, id: &ClusterId) -> Result<&'a Cluster, Rejection> {
     found(
         view,
@@ -130,18 +131,19 @@ fn cluster<'a>(view: &View<'a>, id: &ClusterId) -> Result<&'a Cluster, Rejection
     )
 }
 
-/// The namespace, or the refusal that says there is none.
+/// Returns the namespace, or a `NotFound` rejection.
 fn namespace<'a>(view: &View<'a>, id: &NamespaceId) -> Result<&'a Namespace, Rejection> {
     let namespace = view.mesh.namespace(id);
     found(view, check::NAMESPACE_EXISTS, namespace, "namespace", id.as_str())
 }
 
-/// The shard, or the refusal that says there is none.
+/// Returns the shard, or a `NotFound` rejection.
 fn shard<'a>(view: &View<'a>, id: &ShardId) -> Result<&'a Shard, Rejection> {
     found(view, check::SHARD_EXISTS, view.mesh.shard(id), "shard", &id.to_string())
 }
 
-/// An operation that runs on a namespace, and the namespace; `moved` where it is another, or is not there any more.
+/// Returns a running namespace operation and its namespace. Fails with `moved()` if the operation is of another kind or
+/// has ended, or if the namespace is gone.
 fn on_namespace<'a>(
     view: &View<'a>,
     id: &OperationId,
@@ -156,7 +158,7 @@ fn on_namespace<'a>(
     Ok((running, namespace.ok_or_else(moved)?))
 }
 
-/// Holds a count against its quota, for one more.
+/// Checks that a quota allows one more item.
 fn room(view: &View<'_>, rule: &'static Rule, what: &str, measured: u64, limit: u64) -> Result<(), Rejection> {
     view.check(rule, format_args!("{measured} {what}"), limit, measured < limit, || {
         Rejection::ResourceExhausted {
@@ -180,7 +182,7 @@ fn check_operations_limit(view: &View<'_>) -> Result<(), Rejection> {
     )
 }
 
-/// What is kept of why a peer is not active. Feature level 1 keeps nothing.
+/// Returns the reason to store with a peer's status. Feature level 1 stores none.
 fn status_reason(view: &View<'_>, status: PeerStatus) -> String {
     match status {
         PeerStatus::Active => String::new(),
@@ -191,7 +193,7 @@ fn status_reason(view: &View<'_>, status: PeerStatus) -> String {
     }
 }
 
-/// Refuses where the peer is draining, or, as `is_refused` has it, drained.
+/// Rejects with `PeerDraining` if `is_refused`. Each caller decides if that includes drained peers.
 fn not_draining(view: &View<'_>, peer: &Peer, is_refused: bool) -> Result<(), Rejection> {
     let status = peer.status.word();
     view.check(check::PEER_NOT_DRAINING, status, "not draining", !is_refused, || {
@@ -202,12 +204,12 @@ fn not_draining(view: &View<'_>, peer: &Peer, is_refused: bool) -> Result<(), Re
     })
 }
 
-/// Refuses where shards of the peer would have nowhere to go.
+/// Rejects a drain if no other peer could take some of the peer's shards.
 fn shards_have_a_place(view: &View<'_>, going: &PeerId) -> Result<(), Rejection> {
     let owned: BTreeSet<&NamespaceId> = view.mesh.owned_by(going).map(|shard| &shard.namespace).collect();
-    // Those that are about to be drained as well are no reason to refuse: it may be undone before their turn.
-    let nobody = BTreeSet::new();
-    let takes = |namespace: &NamespaceId| somebody_takes(view.mesh, namespace, going, &nobody);
+    // Peers that are queued for a drain still count as targets: their drain may be cancelled before it starts.
+    let excluded = BTreeSet::new();
+    let takes = |namespace: &NamespaceId| has_eligible_target(view.mesh, namespace, going, &excluded);
     let (rule, limit) = (check::SHARDS_HAVE_A_PLACE, "somebody in each");
     let Some(&stranded) = owned.iter().find(|namespace| !takes(namespace)) else {
         view.note(
@@ -224,7 +226,7 @@ fn shards_have_a_place(view: &View<'_>, going: &PeerId) -> Result<(), Rejection>
     })
 }
 
-/// How the other peers are that a namespace selects, where none of them takes shards, in words.
+/// Describes the states of a namespace's other peers, for the case that none of them accepts shards.
 fn others(view: &View<'_>, going: &PeerId, namespace: &NamespaceId) -> String {
     let Some(holders) = Holders::of(view.mesh, namespace) else {
         return String::new();
@@ -247,7 +249,7 @@ fn others(view: &View<'_>, going: &PeerId, namespace: &NamespaceId) -> String {
     }
 }
 
-/// Shows who previews a drain the shards that are paused or disabled: it would wait for them. Refuses nothing.
+/// Adds the paused and disabled shards that a drain would wait for to its preview. Never rejects.
 fn show_held<'a>(view: &View<'_>, going: impl IntoIterator<Item = &'a PeerId>) {
     if view.checks.is_none() {
         return;
@@ -260,14 +262,14 @@ fn show_held<'a>(view: &View<'_>, going: impl IntoIterator<Item = &'a PeerId>) {
     view.note(check::HELD_SHARDS_NOTED, measured, "any number");
 }
 
-/// The same with the progress of drains whose peers hold something else by it.
+/// Adds progress updates for the drains whose peers gain or lose shards through `effects`.
 fn with_progress(view: &View<'_>, effects: Effects) -> Effects {
     let drains = drain::progress(view.mesh, &effects.puts);
     let drains = drains.into_iter().map(|drain| Record::Operation(drain.into()));
     drains.fold(effects, Effects::put)
 }
 
-/// Refuses where the peer owns shards, holds copies of some, or is about to own one.
+/// Rejects if the peer owns shards, holds replicas, or is the target of a move.
 fn owns_nothing(view: &View<'_>, peer: &PeerId) -> Result<(), Rejection> {
     let shards = view.mesh.seats(peer);
     view.check(check::PEER_OWNS_NOTHING, shards, 0, shards == 0, || {

@@ -1,9 +1,9 @@
-//! `shards.move`, and the steps that a move goes through.
+//! `shards.move`, and the steps of a move.
 //!
-//! An exclusive move: its target gets ready; then its source stops; when it has, or its lease has run out, the shard has its
-//! new owner under the next token. An overlapping move has its new owner as soon as the target is ready. Every step names the
-//! move and the step that it ends, so that what a deposed leader or a slow peer says is refused. After the switch there is no
-//! way back but another move.
+//! In an exclusive move, the target prepares and then the source stops. Once the source has stopped or its lease has
+//! expired, the target becomes the owner with the next fencing token. In an overlapping move, the target becomes the
+//! owner as soon as it is ready. Every command names the move and the step that it ends, so stale commands from deposed
+//! leaders or slow peers are rejected. After the switch, only another move can return the shard.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +22,7 @@ use crate::{
     },
 };
 
-/// The most shards of one batch.
+/// Maximum number of shards per batch.
 pub const MOVES_BATCH_MAX: usize = 500;
 
 /// Moves a shard to another owner.
@@ -34,25 +34,26 @@ pub struct MoveShard {
     pub to: PeerId,
 }
 
-/// Begins moves that a controller has planned. Those that can no longer begin are left out: it plans anew.
+/// Begins moves that a controller has planned. Moves that are no longer valid are skipped, and the controller plans
+/// again.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BeginMoves {
-    /// Which shards, the epoch that each had when it was planned, where to, and why.
+    /// For each move: the shard, its epoch at planning time, the target and the cause.
     pub moves: Vec<(ShardId, u64, PeerId, Cause)>,
-    /// The operation that they are a part of.
+    /// The operation that the moves belong to.
     pub operation: Option<OperationId>,
 }
 
-/// What ends a step of a move.
+/// The reason why a step of a move ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StepEnd {
-    /// Whom it waits for has done its part.
+    /// The peer that the step waits for has acknowledged it.
     Acknowledged,
-    /// The source's lease has run out: nobody serves the shard any more.
+    /// The source's lease has expired, so no peer serves the shard.
     LeaseOver,
-    /// The move is given up, and the shard stays with its owner.
+    /// The move is cancelled, and the shard stays with its owner.
     Cancelled,
-    /// The same, because the step took too long.
+    /// The step timed out, and the shard stays with its owner.
     TimedOut,
 }
 
@@ -61,13 +62,13 @@ pub enum StepEnd {
 pub struct EndMoveStep {
     /// The shard.
     pub id: ShardId,
-    /// The move: where it began.
+    /// The revision at which the move began, which identifies it.
     pub begun: Revision,
     /// The step that ends.
     pub step: MoveStep,
-    /// How.
+    /// The reason why it ends.
     pub end: StepEnd,
-    /// The peer that says so, and the token that it holds the shard to have; none where a controller or an operator does.
+    /// The reporting peer and its fencing token for the shard. `None` if a controller or an operator ends the step.
     pub by: Option<(PeerId, FencingToken)>,
 }
 
@@ -129,7 +130,7 @@ impl Handler for MoveShard {
                 why: measured.to_owned(),
             },
         )?;
-        show_silent(view, before, target);
+        note_silent_target(view, before, target);
         for held in Running::now(view.mesh).held_against(view.mesh, before, &self.to) {
             room(view, held.rule, &held.what, held.now, held.limit)?;
         }
@@ -228,7 +229,7 @@ impl Handler for EndMoveStep {
         view.check(check::MOVE_AT_STEP, &at, &wanted, at == wanted, over)?;
         let moving = moving.ok_or_else(over)?;
         if let Some((peer, token)) = &self.by {
-            comes_from(view, before, moving, peer, *token)?;
+            check_sender(view, before, moving, peer, *token)?;
         }
         let effects = self.effects(view, before, moving).ok_or_else(over)?;
         Ok(match moving.cause {
@@ -284,8 +285,8 @@ impl EndMoveStep {
     }
 }
 
-/// That a step is ended by the peer that it waits for, and under the token that the shard has.
-fn comes_from(
+/// Checks that the step waits for this peer, and that the peer's token is current.
+fn check_sender(
     view: &View<'_>,
     shard: &Shard,
     moving: &Move,
@@ -314,7 +315,7 @@ fn comes_from(
     })
 }
 
-/// The shard with its new owner.
+/// Returns the effects that give the shard to its new owner.
 fn switched(before: &Shard, moving: &Move) -> Effects {
     let after = before.handed_to(moving.to.clone());
     Effects::default()
@@ -327,8 +328,8 @@ fn switched(before: &Shard, moving: &Move) -> Effects {
         .put(Record::Shard(after.into()))
 }
 
-/// What begins a move, at the first step that somebody has to be waited for: a peer that was never heard of is not there to
-/// get ready or to stop, and one that is dead has stopped.
+/// Begins a move at the first step that has a peer to wait for. A peer that has never sent a heartbeat can neither
+/// prepare nor stop, and a dead peer has already stopped.
 pub(super) fn begin(
     view: &View<'_>,
     before: &Shard,
@@ -338,7 +339,7 @@ pub(super) fn begin(
 ) -> Effects {
     let namespace = view.mesh.namespace(&before.id.namespace);
     let hand_off = namespace.map_or(HandOff::Exclusive, |namespace| namespace.spec.policy.hand_off);
-    let prepares = is_there(view, to) && !is_first_placement(view.mesh, before, to);
+    let prepares = sends_heartbeats(view, to) && !is_first_placement(view.mesh, before, to);
     let step = match (prepares, waits_for_source(view, before, hand_off)) {
         (true, _) => Some(MoveStep::Preparing),
         (false, true) => Some(MoveStep::Stopping),
@@ -371,29 +372,29 @@ pub(super) fn begin(
         })
 }
 
-/// When the step that begins now has taken too long, in mesh time.
+/// Returns the deadline of a step that begins now, in mesh time.
 fn deadline(view: &View<'_>, shard: &Shard) -> u64 {
     let namespace = view.mesh.namespace(&shard.id.namespace);
     let step_ms = namespace.map_or(0, |namespace| namespace.spec.policy.step_ms);
     view.stamp.mesh_time_ms.saturating_add(step_ms)
 }
 
-/// Whether a peer sends heartbeats: then it may serve, and can be waited for.
-fn is_there(view: &View<'_>, peer: &PeerId) -> bool {
+/// Returns true if the peer sends heartbeats. Such a peer may be serving, and a move can wait for it.
+fn sends_heartbeats(view: &View<'_>, peer: &PeerId) -> bool {
     view.mesh.peer(peer).is_some_and(|peer| match peer.health {
         Health::Alive | Health::Suspect => true,
         Health::Unknown | Health::Dead => false,
     })
 }
 
-/// Whether the shard's owner has to stop before the next one begins.
+/// Returns true if the shard's owner must stop before the next owner starts.
 fn waits_for_source(view: &View<'_>, shard: &Shard, hand_off: HandOff) -> bool {
-    hand_off == HandOff::Exclusive && shard.owner.as_ref().is_some_and(|owner| is_there(view, owner))
+    hand_off == HandOff::Exclusive && shard.owner.as_ref().is_some_and(|owner| sends_heartbeats(view, owner))
 }
 
-/// Shows who previews a move that its target was never heard, where others are that the namespace selects. Refuses nothing: by
-/// hand a shard goes wherever it is sent.
-fn show_silent(view: &View<'_>, shard: &Shard, target: &Peer) {
+/// Adds a note to a move's preview if the target has never sent a heartbeat but other peers of the namespace have.
+/// Never rejects: an operator may choose such a target.
+fn note_silent_target(view: &View<'_>, shard: &Shard, target: &Peer) {
     if view.checks.is_none() || is_heard(target) {
         return;
     }
@@ -414,7 +415,7 @@ fn show_silent(view: &View<'_>, shard: &Shard, target: &Peer) {
     view.note(check::SILENT_TARGET_NOTED, measured, "any peer");
 }
 
-/// Why a peer is not given a shard; none where it is.
+/// Returns the reason why a peer cannot take the shard, or `None` if it can.
 fn cannot_hold(view: &View<'_>, shard: &Shard, target: &Peer) -> Option<&'static str> {
     if standing(target) != Standing::Takes {
         return Some(match target.status {

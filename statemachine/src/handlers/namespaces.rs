@@ -12,30 +12,30 @@ use crate::{
     },
 };
 
-/// Makes a namespace. Its shards are made by an operation that begins with it.
+/// Creates a namespace, and starts an operation that creates its shards.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CreateNamespace {
     /// Unique in the mesh.
     pub id: NamespaceId,
-    /// What is said about it.
+    /// Its spec.
     pub spec: NamespaceSpec,
 }
 
-/// Changes what the moves of a namespace are held to. Those that run go on as they began.
+/// Changes the policy for a namespace's moves. Running moves keep the policy that they began with.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetNamespacePolicy {
     /// The namespace.
     pub id: NamespaceId,
-    /// What its moves are held to from now on.
+    /// The new policy.
     pub policy: NamespacePolicy,
 }
 
-/// Takes a namespace away, with all its shards, by an operation. Unless it is forced, every shard has to be disabled.
+/// Starts an operation that deletes a namespace and all its shards. Unless forced, every shard must be disabled.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeleteNamespace {
     /// The namespace.
     pub id: NamespaceId,
-    /// Although shards are served.
+    /// Delete even if shards are still served.
     pub forced: bool,
 }
 
@@ -69,7 +69,7 @@ impl Handler for CreateNamespace {
 }
 
 impl CreateNamespace {
-    /// Makes the namespace. The caller has checked the form of its fields.
+    /// Creates the namespace. The caller has validated its fields.
     pub(super) fn create(
         &self,
         view: &View<'_>,
@@ -86,7 +86,7 @@ impl CreateNamespace {
         let settings = view.mesh.settings();
         let (measured, limit) = (view.mesh.namespace_count(), settings.namespaces_max);
         room(view, check::NAMESPACES_BELOW_LIMIT, "namespaces", measured, limit)?;
-        // What other namespaces will have when they are whole counts too.
+        // Count the shards that other namespaces have yet to create, too.
         let promised = view.mesh.namespaces_after(None);
         let promised: u64 = promised.map(|other| u64::from(other.spec.shards)).sum();
         let (measured, limit) = (promised + u64::from(self.spec.shards), settings.shards_max);
@@ -215,7 +215,7 @@ impl Handler for DeleteNamespace {
     }
 }
 
-/// Refuses where an operation works on the namespace.
+/// Rejects if an operation is running on the namespace.
 pub(super) fn at_rest(view: &View<'_>, namespace: &Namespace) -> Result<(), Rejection> {
     let rests = namespace.phase == NamespacePhase::Active;
     view.check(
@@ -231,7 +231,7 @@ pub(super) fn at_rest(view: &View<'_>, namespace: &Namespace) -> Result<(), Reje
     )
 }
 
-/// Begins an operation that walks over the shards of a namespace.
+/// Begins an operation that iterates over the shards of a namespace.
 pub(super) fn begin(
     view: &View<'_>,
     namespace: &NamespaceId,

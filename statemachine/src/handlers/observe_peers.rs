@@ -1,4 +1,4 @@
-//! `peers.observe`: what the leader has heard, or not heard, of peers.
+//! `peers.observe`: health transitions that the leader derives from heartbeats.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,14 +7,14 @@ use crate::{
     record::{Health, Kind, Peer},
 };
 
-/// The most peers of one batch.
+/// Maximum number of peers per batch.
 pub const OBSERVED_MAX: usize = 500;
 
-/// Records that peers are seen otherwise than before. Each names how it was seen, so that a deposed leader's word about a peer
-/// that has changed since is left out.
+/// Records health transitions of peers. Each names the previous health, so a deposed leader's outdated transition is
+/// skipped.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ObservePeers {
-    /// Which, how each was seen, and how it is.
+    /// For each transition: the peer, its previous health and its new health.
     pub seen: Vec<(PeerId, Health, Health)>,
 }
 

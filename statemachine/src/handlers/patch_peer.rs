@@ -8,7 +8,7 @@ use crate::{
     record::{Attributes, Kind, PeerSpec, check_attribute_key, check_attributes},
 };
 
-/// Sets and removes labels and metadata. Keys that are not named stay; removing a key that is not there is no error.
+/// Sets and removes labels and metadata. Other keys are kept. Removing a missing key is not an error.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PatchPeer {
     /// The peer.
@@ -23,27 +23,27 @@ pub struct PatchPeer {
     pub remove_metadata: Vec<String>,
 }
 
-/// The same, and what else is said about it. What is not given stays as it is.
+/// Patches labels, metadata and the other fields of a peer's spec. Omitted fields keep their values.
 ///
-/// Shards stay where they are: who owns how many follows a new weight, region or zone when its namespaces are reshaped.
+/// No shards move. A new weight, region or zone affects placement when the peer's namespaces are next reshaped.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PatchPeerSpec {
     /// The peer, its labels and its metadata.
     pub attributes: PatchPeer,
-    /// What it does; may become empty.
+    /// The new role; may be empty.
     pub role: Option<String>,
-    /// May become empty.
+    /// The new region; may be empty.
     pub region: Option<String>,
-    /// May become empty.
+    /// The new zone; may be empty.
     pub zone: Option<String>,
-    /// Where it listens, instead of what there was. Empty: that stays.
+    /// Replaces the peer's endpoints. An empty list keeps them.
     pub endpoints: Vec<String>,
-    /// Its share of work.
+    /// The new weight, which sets the peer's share of work.
     pub weight: Option<u32>,
 }
 
 impl PatchPeer {
-    /// The labels and metadata of this, as they become.
+    /// Applies the changes of labels and metadata to `spec`.
     fn patch(&self, spec: &mut PeerSpec) -> Result<(), Rejection> {
         let (set, remove) = (&self.labels, &self.remove_labels);
         patch("labels", &mut spec.labels, set, "removeLabels", remove)?;
@@ -113,7 +113,7 @@ impl Handler for PatchPeerSpec {
     }
 }
 
-/// The peer as a change of what was registered makes it.
+/// Applies `change` to a peer's spec and returns the effects.
 fn patched(
     view: &View<'_>,
     id: &PeerId,

@@ -1,4 +1,4 @@
-//! `shards.place_copies`: the controller gives shards other replicas.
+//! `shards.place_copies`: the controller changes the replicas of shards.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,13 +9,14 @@ use crate::{
     record::{Kind, Shard, ShardId, ShardStatus},
 };
 
-/// The most shards of one batch.
+/// Maximum number of shards per batch.
 pub const COPIES_BATCH_MAX: usize = 500;
 
-/// Gives shards other replicas, as a controller has planned it. Shards that have changed since are left out: it plans anew.
+/// Sets the replicas of shards, as planned by a controller. Shards that have changed since are skipped, and the
+/// controller plans again.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlaceCopies {
-    /// Which shards, the version that each had when it was planned, and who holds them beside the owner from now on.
+    /// For each shard: its id, its version at planning time, and its new replicas (excluding the owner).
     pub copies: Vec<(ShardId, u64, Vec<PeerId>)>,
 }
 
@@ -44,7 +45,7 @@ impl Handler for PlaceCopies {
                 .mesh
                 .shard(id)
                 .filter(|shard| shard.meta.version == *version && seen.insert(id));
-            // What is held stays with its owner; its copies are nobody's service.
+            // Pausing or disabling a shard pins only its owner. Replicas do not serve, so they may change.
             let may_change = |shard: &&Shard| match shard.status {
                 ShardStatus::Active | ShardStatus::Paused | ShardStatus::Disabled => true,
                 ShardStatus::Moving => false,

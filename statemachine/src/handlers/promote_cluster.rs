@@ -8,7 +8,7 @@ use crate::{
     record::{ClusterPhase, Kind},
 };
 
-/// Makes a passive cluster the active one. Refused for a cluster that is not known to follow the active one.
+/// Makes a passive cluster active. Rejected unless the cluster is known to replicate from the active one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PromoteCluster {
     /// The cluster.

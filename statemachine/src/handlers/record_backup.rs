@@ -4,12 +4,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Effects, Event, Handler, MeshId, NodeId, Rejection, View, record::Kind};
 
-/// Notes that somebody takes the whole mesh away as a file. Changes nothing: it is there for the audit trail.
+/// Records in the audit trail that a client takes a backup. Changes no records.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordBackup {
     /// The mesh.
     pub mesh: MeshId,
-    /// The node that it is read from.
+    /// The node that serves the backup.
     pub node: NodeId,
 }
 

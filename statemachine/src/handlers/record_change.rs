@@ -1,33 +1,33 @@
-//! `members.add` and its like: what is done to the nodes, in the trail of the mesh.
+//! Records node changes, such as `members.add`, in the mesh's audit trail.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{Effects, Handler, Rejection, View, record::Approvers, record::Kind};
 
-/// The longest subject of a change, in bytes.
+/// Maximum length of a change's subject, in bytes.
 const SUBJECT_BYTES_MAX: usize = 128;
 
-/// What is done to the nodes of a cluster, which is no part of the mesh state.
+/// A change to the nodes of a cluster. Nodes are not part of the mesh state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NodeAction {
-    /// A new node is given a token.
+    /// Issues a join token for a new node.
     Invite,
-    /// A node becomes a learner.
+    /// Adds a node as a learner.
     Add,
-    /// A learner becomes a voter.
+    /// Promotes a learner to a voter.
     Promote,
-    /// A node is taken out for good.
+    /// Removes a node permanently.
     Remove,
-    /// An alarm is said to be over.
+    /// Clears an alarm.
     Disarm,
-    /// Leadership is handed over.
+    /// Transfers leadership.
     TransferLeadership,
-    /// A node logs other things for a while.
+    /// Changes a node's log level temporarily.
     LogLevel,
 }
 
 impl NodeAction {
-    /// All of them.
+    /// Every action.
     pub const ALL: [Self; 7] = [
         Self::Invite,
         Self::Add,
@@ -38,7 +38,7 @@ impl NodeAction {
         Self::LogLevel,
     ];
 
-    /// Its name in the audit trail, which is that of the contract.
+    /// Returns the action's name in the audit trail and in the API contract.
     #[must_use]
     pub const fn word(self) -> &'static str {
         match self {
@@ -53,13 +53,13 @@ impl NodeAction {
     }
 }
 
-/// Notes that somebody changes the nodes of a cluster. Changes nothing: the change itself is no command of the mesh, and
-/// is made once this is committed, so that none is made without a trace.
+/// Records a change to a cluster's nodes in the audit trail, and changes no records. The change itself is made after
+/// this command commits, so every change leaves a trace.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordChange {
-    /// What is done.
+    /// The kind of change.
     pub action: NodeAction,
-    /// What to: `member/4`, `alarm/2/NOSPACE`.
+    /// The changed object: `member/4`, `alarm/2/NOSPACE`.
     pub subject: String,
 }
 
@@ -76,7 +76,7 @@ impl Handler for RecordChange {
         2
     }
 
-    // It is made outside of apply, where nothing can be staged.
+    // The change is made outside of apply, so it cannot be staged.
     fn approvers(&self, _mesh: &crate::MeshState) -> Approvers {
         Approvers::None
     }

@@ -4,15 +4,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Effects, Event, Handler, Rejection, View, event::Refusal, record::Kind};
 
-/// The most refusals of one command.
+/// Maximum number of refusals per command.
 pub const REFUSALS_MAX: usize = 256;
 
-/// Puts refusals into the trail, many at a time.
+/// Adds a batch of refusals to the audit trail.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordRefusals {
     /// Each refusal that is recorded.
     pub refusals: Vec<Refusal>,
-    /// How many more there were.
+    /// Number of further refusals that were not recorded.
     pub suppressed: u64,
 }
 

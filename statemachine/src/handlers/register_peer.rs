@@ -7,12 +7,12 @@ use crate::{
     record::{Kind, Peer, PeerSpec},
 };
 
-/// Adds a peer. An id that is taken is refused.
+/// Adds a peer. Rejected if the id is taken.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RegisterPeer {
     /// Unique in the mesh.
     pub id: PeerId,
-    /// What is registered.
+    /// The peer's spec.
     pub spec: PeerSpec,
 }
 

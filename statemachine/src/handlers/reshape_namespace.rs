@@ -1,7 +1,7 @@
-//! `namespaces.reshape`: other peers, another strategy or other copies for a namespace, and the way there.
+//! `namespaces.reshape`: changes a namespace's peers, strategy or replicas, and moves its shards accordingly.
 //!
-//! Whoever asks has planned where each shard goes; the command carries it, so that apply only counts, and what was simulated
-//! is what is done. The operation that begins with it moves owners first and copies then.
+//! The proposer plans the placement and includes it in the command. Apply then only counts moves, and the result
+//! matches the simulation. The operation moves owners first, and replicas afterwards.
 
 use std::collections::BTreeSet;
 
@@ -22,33 +22,33 @@ use crate::{
     rejection::percent,
 };
 
-/// Describes a namespace anew, and begins to move its shards to where that wants them.
+/// Replaces a namespace's spec, and starts an operation that moves its shards to the new placement.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReshapeNamespace {
     /// The namespace.
     pub id: NamespaceId,
-    /// What is said about it from now on. Its policy stays as it is.
+    /// The new spec. Its policy is ignored: the current one is kept.
     pub spec: NamespaceSpec,
-    /// Where its shards go: see [`crate::plan::reshape::target`].
+    /// The target placement: see [`crate::plan::reshape::target`].
     pub target: Target,
-    /// The most that may move although it need not, in tenths of a percent; the policy's ceiling where none.
+    /// Maximum share of shards that may move avoidably, in tenths of a percent. `None` uses the policy's limit.
     pub moved_permille_max: Option<u32>,
 }
 
-/// Says how far a reshaping is.
+/// Records the progress of a reshape.
 ///
-/// Conditioned on how far it was, so that a deposed leader's command, or one that was sent twice, is refused.
+/// The command names the previous progress, so a duplicate or a deposed leader's command is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AdvanceReshape {
     /// The operation.
     pub operation: OperationId,
-    /// The step that it is at.
+    /// The operation's current step.
     pub step: u32,
-    /// How many shards were where they are to be.
+    /// Number of shards that were in place before.
     pub before: u32,
-    /// How many are.
+    /// Number of shards that are in place now.
     pub done: u32,
-    /// The step is over.
+    /// True if the step is finished.
     pub over: bool,
 }
 
@@ -111,7 +111,7 @@ impl Handler for ReshapeNamespace {
             .target
             .owners
             .iter()
-            .filter(|owner| **owner != Target::NOBODY)
+            .filter(|owner| **owner != Target::NO_OWNER)
             .count();
         let measured = format!("{placed} shards with an owner");
         view.check(check::SHARDS_HAVE_A_PLACE, measured, 1, placed > 0, || {
@@ -120,7 +120,7 @@ impl Handler for ReshapeNamespace {
                 namespace: self.id.clone(),
             }
         })?;
-        self.fits(view, before)?;
+        self.check_targets(view, before)?;
         let moved = moved(view.mesh, before, &self.target);
         let measured = moved.avoidable_permille(shards);
         let limit = self.moved_permille_max.unwrap_or(before.spec.policy.moved_permille_max);
@@ -158,8 +158,8 @@ impl Handler for ReshapeNamespace {
 }
 
 impl ReshapeNamespace {
-    /// That every peer that shards are moved to takes shards now.
-    fn fits(&self, view: &View<'_>, namespace: &Namespace) -> Result<(), Rejection> {
+    /// Checks that every target peer currently accepts shards.
+    fn check_targets(&self, view: &View<'_>, namespace: &Namespace) -> Result<(), Rejection> {
         let moving = view.mesh.shards_of(&self.id).filter_map(|shard| {
             let to = self.target.owner(shard.id.index)?;
             (shard.owner.as_ref() != Some(to)).then_some(to)
@@ -231,8 +231,8 @@ impl Handler for AdvanceReshape {
     }
 }
 
-/// Gives a reshaping up: the namespace is described as it was, and shards that have moved stay where they are.
-pub(super) fn give_up(view: &View<'_>, operation: &Operation, namespace: &Namespace) -> Effects {
+/// Cancels a reshape and restores the previous spec. Shards that have already moved stay where they are.
+pub(super) fn cancel_reshape(view: &View<'_>, operation: &Operation, namespace: &Namespace) -> Effects {
     let mut ended = operation.clone();
     ended.state = OperationState::Cancelled;
     ended.finished_wall_ms = Some(view.stamp.wall_ms);

@@ -1,4 +1,5 @@
-//! `mesh.restore` and `mesh.recover`: a history goes on where others may know a longer one.
+//! `mesh.restore` and `mesh.recover`: continue a history on a new timeline, because a longer history may exist
+//! elsewhere.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,27 +8,27 @@ use crate::{
     record::{Cluster, ClusterPhase, Config, Kind, Mesh, Meta, Topology},
 };
 
-/// Begins a new timeline on what a backup held, with a new cluster active. The first command after the restored state,
-/// applied before the cluster serves anybody.
+/// Begins a new timeline on the state from a backup, with a new active cluster. It is the first command after the
+/// restore, and is applied before the cluster serves requests.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreMesh {
     /// The mesh.
     pub mesh: MeshId,
-    /// The cluster that is restored into: one that the mesh has never had.
+    /// The cluster to restore into. Its id must be new to the mesh.
     pub cluster: ClusterId,
-    /// Random.
+    /// The new timeline's id, drawn at random.
     pub timeline: TimelineId,
 }
 
-/// Begins a new timeline in the same cluster after a majority of its nodes was lost: what they acknowledged and this one
-/// never received is gone, and whoever saw it must notice.
+/// Begins a new timeline in the same cluster after a majority of its nodes was lost. Writes that they acknowledged and
+/// this node never received are lost, and clients that saw them must be able to detect that.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecoverMesh {
     /// The mesh.
     pub mesh: MeshId,
     /// The cluster.
     pub cluster: ClusterId,
-    /// Random.
+    /// The new timeline's id, drawn at random.
     pub timeline: TimelineId,
 }
 
@@ -68,7 +69,7 @@ impl Handler for RestoreMesh {
         for before in view.mesh.clusters_after(None) {
             match before.state {
                 ClusterPhase::Active | ClusterPhase::Draining => {
-                    // Its nodes may know a longer history than this one: it is not to be promoted.
+                    // Its nodes may have a longer history than the backup, so it must not be promoted.
                     spec.get_or_insert_with(|| before.spec.clone());
                     let left = Cluster {
                         state: ClusterPhase::Maintenance,
@@ -118,7 +119,7 @@ impl Handler for RecoverMesh {
     }
 }
 
-/// The mesh's record with a new timeline, forked from where the mesh is.
+/// Returns the mesh's record with a new timeline, forked at the current position with the next epoch.
 fn forked(
     view: &View<'_>,
     id: &MeshId,

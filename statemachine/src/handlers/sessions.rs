@@ -1,4 +1,4 @@
-//! `sessions.begin`, `sessions.end` and `sessions.revoke`: browsers that act for somebody.
+//! `sessions.begin`, `sessions.end` and `sessions.revoke`: browser sessions.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,25 +8,25 @@ use crate::{
     record::{Approvers, Held, Kind, Meta, Session},
 };
 
-/// The most sessions of one subject: one more ends the oldest.
+/// Maximum number of sessions per subject. Beginning another ends the oldest.
 pub const SESSIONS_PER_SUBJECT_MAX: usize = 16;
-/// The most sessions of all.
+/// Maximum total number of sessions.
 pub const SESSIONS_MAX: u64 = 10_000;
-/// The longest that a session can last, in ms.
+/// Maximum lifetime of a session, in ms.
 pub const SESSION_MAX_MS: u64 = 24 * 3_600_000;
-/// How long after its end a session is let go. Clocks of nodes and mesh time are nearer to each other than this.
+/// Delay between a session's expiry and its deletion. It exceeds the offset between node clocks and mesh time.
 const GRACE_MS: u64 = 3_600_000;
-/// The most sessions that are let go at once.
-const LET_GO_MAX: usize = 32;
+/// Maximum number of expired sessions that one command deletes.
+const EXPIRED_PER_COMMAND_MAX: usize = 32;
 
-/// Lets a browser act for whoever asks.
+/// Begins a browser session for the requester.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BeginSession {
     /// SHA-256 of the secret that only the browser has.
     pub id: Hash,
-    /// What whoever asks holds.
+    /// The requester's scopes.
     pub held: Held,
-    /// When it ends, ms since 1970, by the clock of the node that was asked.
+    /// Expiry in ms since 1970, by the clock of the node that received the request.
     pub expires_ms: u64,
 }
 
@@ -43,7 +43,7 @@ impl Handler for BeginSession {
         2
     }
 
-    // It lets nobody do what they may not do anyway.
+    // A session grants no rights that its subject does not already have.
     fn approvers(&self, _mesh: &crate::MeshState) -> Approvers {
         Approvers::None
     }
@@ -78,7 +78,7 @@ impl Handler for BeginSession {
         let old = view.mesh.sessions().filter(over).map(|session| session.id);
         gone.extend(
             old.filter(|id| !own.iter().take(too_many).any(|own| own.id == *id))
-                .take(LET_GO_MAX),
+                .take(EXPIRED_PER_COMMAND_MAX),
         );
         let left = view.mesh.session_count().saturating_sub(gone.len() as u64);
         room(view, check::SESSIONS_BELOW_LIMIT, "sessions", left, SESSIONS_MAX)?;
@@ -99,9 +99,9 @@ impl Handler for BeginSession {
 /// Ends one session of a subject, or all of them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndSessions {
-    /// Whose.
+    /// The subject.
     pub subject: String,
-    /// Which; all where absent.
+    /// The session to end, or `None` for all of them.
     pub id: Option<Hash>,
 }
 
@@ -121,7 +121,7 @@ impl Handler for EndSessions {
         2
     }
 
-    // Taking access away must not wait for anybody.
+    // Revoking access must never wait for approval.
     fn approvers(&self, _mesh: &crate::MeshState) -> Approvers {
         Approvers::None
     }

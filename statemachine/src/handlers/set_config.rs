@@ -11,13 +11,13 @@ use crate::{
     },
 };
 
-/// Sets settings, and returns others to their defaults. Those that are not named stay. Names are those that settings are
-/// stored under ([`Definition::stored`]).
+/// Changes some settings and resets others to their defaults. Other settings are kept. It uses the stored names of
+/// settings ([`Definition::stored`]).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetConfig {
     /// Settings to set.
     pub set: Overrides,
-    /// Settings to return to their defaults.
+    /// Settings to reset to their defaults.
     pub reset: Vec<String>,
 }
 
@@ -47,7 +47,7 @@ impl Handler for SetConfig {
 }
 
 impl SetConfig {
-    /// What would be set afterwards.
+    /// Returns the overrides after this change.
     pub(super) fn merged(&self, mesh: &MeshState) -> Result<Overrides, Rejection> {
         let mut overrides = before(mesh).clone();
         for name in &self.reset {
@@ -68,14 +68,14 @@ impl SetConfig {
     }
 }
 
-/// Goes back to the settings of an earlier version, which whoever proposes it read from the history.
+/// Restores an earlier version of the settings, which the proposer read from the history.
 ///
 /// The witness stays, because an earlier address may belong to a replaced witness with outdated votes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RollbackConfig {
-    /// The revision at which that version came about.
+    /// The revision that created that version.
     pub to: Revision,
-    /// What was set in it.
+    /// That version's overrides.
     pub overrides: Overrides,
 }
 
@@ -101,11 +101,11 @@ impl Handler for RollbackConfig {
     }
 }
 
-/// The feature level from which on settings that this release does not know stay as they are. The first release, which
-/// decides the same below, refuses every change beside them.
+/// From this feature level on, stored settings that this release does not know are kept. Below it, they cause every
+/// change to be rejected, to match the first release.
 const UNKNOWN_LEVEL: u32 = 3;
 
-/// What is set now.
+/// Returns the current overrides.
 fn before(mesh: &MeshState) -> &Overrides {
     static NOTHING: Overrides = Overrides::new();
     mesh.config().map_or(&NOTHING, |config| &config.overrides)
@@ -126,7 +126,7 @@ fn check_rebalance(mesh: &MeshState, settings: &Settings) -> Result<(), Rejectio
     policy::check_settings(mesh, settings)
 }
 
-/// The setting, or the refusal that says there is none. One of a later feature level is not there yet.
+/// Returns a setting's definition, or a rejection if it is unknown. Settings of later feature levels count as unknown.
 fn known(name: &str, mesh: &MeshState) -> Result<&'static Definition, Rejection> {
     let found = definition_of(name).filter(|definition| definition.level <= mesh.feature_level());
     found.ok_or_else(|| {
@@ -135,7 +135,7 @@ fn known(name: &str, mesh: &MeshState) -> Result<&'static Definition, Rejection>
     })
 }
 
-/// Checks every setting, drops what is as by default, and puts the record in place where something differs.
+/// Validates every setting, drops default values, and stores the record if anything changed.
 pub(super) fn put(
     view: &View<'_>,
     overrides: Result<Overrides, Rejection>,

@@ -1,8 +1,8 @@
-//! `namespaces.shape`: the controller goes on with what was begun on a namespace, one batch at a time.
+//! `namespaces.shape`: the controller creates or deletes a namespace's shards, one batch at a time.
 
 use serde::{Deserialize, Serialize};
 
-use super::{on_namespace, reshape_namespace::give_up};
+use super::{on_namespace, reshape_namespace::cancel_reshape};
 use crate::{
     Effects, Event, Handler, NamespaceId, OperationId, PeerId, Record, Rejection, View,
     plan::shards::{Standing, standing},
@@ -13,31 +13,31 @@ use crate::{
     },
 };
 
-/// The most shards of one batch: each is a record, and an entry changes at most 1,000.
+/// Maximum number of shards per batch. Each is a record, and an entry changes at most 1,000.
 pub const BATCH_MAX: usize = 500;
 
-/// What an operation says that has taken everything away and waits for peers.
+/// The detail of an operation that has deleted all shards and waits for leases to expire.
 const WAITS: &str = "waits until its peers' leases are over: one that hears nothing may still serve its shards";
 
-/// Where one shard is put.
+/// The placement of one shard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Placement {
-    /// Who owns it; none where nobody can.
+    /// The owner, or `None` if no peer can own the shard.
     pub owner: Option<PeerId>,
-    /// Who holds it beside the owner.
+    /// The replicas, excluding the owner.
     pub replicas: Vec<PeerId>,
 }
 
-/// Goes on with an operation on a namespace: makes the next shards, or takes the next away.
+/// Advances a namespace operation by creating or deleting the next batch of shards.
 ///
-/// Conditioned on how far the operation is, so that a deposed leader's command, or one that was sent twice, is refused.
+/// The command names the operation's progress, so a duplicate or a deposed leader's command is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShapeNamespace {
     /// The operation.
     pub operation: OperationId,
-    /// How many shards are done before it.
+    /// Number of shards processed before this batch.
     pub done: u32,
-    /// Where the next shards are put. Empty where shards are taken away.
+    /// Placements of the next shards. Empty when deleting.
     pub placements: Vec<Placement>,
 }
 
@@ -49,7 +49,8 @@ impl ShapeNamespace {
         }
     }
 
-    /// Whether every peer that is named may be given shards now, and none is named twice for one.
+    /// Returns true if every named peer currently accepts shards, and no placement names a peer twice or has too many
+    /// replicas.
     fn fits(&self, view: &View<'_>, namespace: &Namespace) -> bool {
         let takes = |peer: &PeerId| {
             view.mesh
@@ -71,8 +72,8 @@ impl ShapeNamespace {
         if count == 0 || count > left.min(BATCH_MAX) || !self.fits(view, namespace) {
             return Err(self.moved());
         }
-        // Later than that of any shard that ever was: each takes at least a revision to be raised by one. So a namespace that is made
-        // again begins above what peers of the one before may still hold, and data may remember.
+        // The revision exceeds every earlier shard epoch, because each epoch increment takes a revision. A recreated
+        // namespace therefore starts above any token that old peers or their data may still hold.
         let epoch = view.position.revision.0;
         let placements = (self.done..).zip(&self.placements);
         let shards = placements.map(|(index, placement)| {
@@ -176,7 +177,7 @@ impl Handler for ShapeNamespace {
     }
 }
 
-/// Whether a peer may go on serving a shard that is taken away, by a lease that it has.
+/// Returns true if the owner may still serve a deleted shard under an unexpired lease.
 fn may_be_served(view: &View<'_>, shard: &Shard) -> bool {
     let owner = shard.owner.as_ref().and_then(|owner| view.mesh.peer(owner));
     owner.is_some_and(|owner| match owner.health {
@@ -185,8 +186,8 @@ fn may_be_served(view: &View<'_>, shard: &Shard) -> bool {
     })
 }
 
-/// Whether nobody serves any more what an operation has taken away: until then its namespace keeps its name, so that nobody is
-/// given a shard that goes by the same.
+/// Returns true if all leases on the shards that an operation deleted have expired. Until then the namespace keeps its
+/// name, so that no new shard gets the id of one that is still served.
 #[must_use]
 pub fn is_quiet(operation: &Operation, now_ms: u64) -> bool {
     operation
@@ -195,13 +196,13 @@ pub fn is_quiet(operation: &Operation, now_ms: u64) -> bool {
         .is_none_or(|until_ms| until_ms <= now_ms)
 }
 
-/// The operation, further; ended where `last`. One that was turned round has not done what it was begun for.
+/// Records an operation's progress, and ends it if `last`. An operation that was rolled back ends as cancelled.
 fn advance(view: &View<'_>, before: &Operation, done: u32, last: bool) -> (Effects, bool) {
     let mut operation = before.clone();
     operation.done = done.min(operation.total);
     let mut effects = Effects::default();
     if last {
-        operation.state = if is_turned_round(before) {
+        operation.state = if is_rolling_back(before) {
             OperationState::Cancelled
         } else {
             OperationState::Succeeded
@@ -218,14 +219,14 @@ fn advance(view: &View<'_>, before: &Operation, done: u32, last: bool) -> (Effec
     (effects.put(Record::Operation(operation.into())), last)
 }
 
-/// Whether an operation on a namespace was cancelled, and takes away what it had made: the step that it was at is skipped then,
-/// which is the mark of it.
-fn is_turned_round(operation: &Operation) -> bool {
+/// Returns true if a namespace operation was cancelled and is deleting the shards that it created. A skipped step marks
+/// this case.
+fn is_rolling_back(operation: &Operation) -> bool {
     operation.steps.iter().any(|step| step.phase == Phase::Skipped)
 }
 
-/// What ends an operation on a namespace before it is done: what is being made is taken away again, by the same operation,
-/// which ends as cancelled when nothing is left of it; what is being taken away is not brought back.
+/// Cancels a namespace operation. A creation is rolled back by the same operation, which ends as cancelled once all
+/// shards are deleted. A deletion cannot be cancelled.
 pub(super) fn unwind(view: &View<'_>, operation: &Operation, id: &NamespaceId) -> Result<Effects, Rejection> {
     let Some(namespace) = view.mesh.namespace(id) else {
         return Ok(Effects::unchanged());
@@ -234,7 +235,7 @@ pub(super) fn unwind(view: &View<'_>, operation: &Operation, id: &NamespaceId) -
         NamespacePhase::Creating => {
             let mut ended = operation.clone();
             ended.detail = format!("cancelled by {}: what was made is taken away again", view.origin.actor);
-            // The same operation goes on, the other way.
+            // Reuse this operation to delete the shards.
             ended.total = ended.done;
             ended.done = 0;
             for step in &mut ended.steps {
@@ -252,7 +253,7 @@ pub(super) fn unwind(view: &View<'_>, operation: &Operation, id: &NamespaceId) -
                 .put(Record::Operation(ended.into()))
                 .put(Record::Namespace(after.into())))
         }
-        NamespacePhase::Reshaping => Ok(give_up(view, operation, namespace)),
+        NamespacePhase::Reshaping => Ok(cancel_reshape(view, operation, namespace)),
         NamespacePhase::Active | NamespacePhase::Deleting => Err(Rejection::NamespaceBusy {
             namespace: id.clone(),
             phase: namespace.phase,

@@ -8,7 +8,7 @@ use crate::{
     record::{Kind, Peer, PeerStatus},
 };
 
-/// Lets new work reach a peer again. An active peer stays as it is; a drain is undone by `UndrainPeer` only.
+/// Lets a cordoned peer accept new work again. An active peer is unchanged. Only `UndrainPeer` undoes a drain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UncordonPeer {
     /// The peer.

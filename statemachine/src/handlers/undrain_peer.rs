@@ -8,7 +8,7 @@ use crate::{
     record::{Kind, Operation, OperationKind, OperationState, Peer, PeerStatus, Phase, SelectedState, Selection, Step},
 };
 
-/// Unwinds a running drain, or returns a drained peer to its status before it. Any other peer stays as it is.
+/// Cancels a running drain, or restores a drained peer's previous status. Any other peer is unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UndrainPeer {
     /// The peer.
@@ -33,13 +33,13 @@ impl Handler for UndrainPeer {
     }
 }
 
-/// What undoes the drain of a peer. Cancelling the drain's operation is the same.
+/// Returns the effects that undo a peer's drain. Cancelling the drain's operation has the same effects.
 pub(super) fn undrain(view: &View<'_>, before: &Peer) -> Effects {
     let why = format!("cancelled by {}", view.origin.actor);
     unwind(view, before, OperationState::Cancelled, &why)
 }
 
-/// What undoes the drain of a peer, and ends its operation in `state` if it runs.
+/// Undoes a peer's drain. If the drain's operation is running, ends it in `state`.
 pub(super) fn unwind(view: &View<'_>, before: &Peer, state: OperationState, why: &str) -> Effects {
     match before.status {
         PeerStatus::Active | PeerStatus::Cordoned => return Effects::unchanged(),
@@ -70,8 +70,8 @@ pub(super) fn unwind(view: &View<'_>, before: &Peer, state: OperationState, why:
     }
 }
 
-/// What ends an operation that drains several peers before it is done: drains that it began and that run are unwound;
-/// what is drained stays drained, since it may have been taken down already; the others are left as they are.
+/// Aborts a multi-peer drain. Running drains that it began are undone. Drained peers stay drained, because they may
+/// have been shut down already. Other peers are unchanged.
 pub(super) fn unwind_all(
     view: &View<'_>,
     operation: &Operation,
@@ -97,7 +97,8 @@ pub(super) fn unwind_all(
                         selected.state = SelectedState::Returned;
                         returned += 1;
                     }
-                    // It ended since the controller looked; or it is somebody else's, and goes on.
+                    // The drain has ended since the controller's last round, or it belongs to another requester and
+                    // continues.
                     (Some(_) | None, _) => {
                         selected.state = match peer.map(|peer| peer.status) {
                             Some(PeerStatus::Drained) => SelectedState::Drained,
@@ -134,8 +135,7 @@ fn finish(effects: Effects, operation: Operation) -> Effects {
         .put(Record::Operation(operation.into()))
 }
 
-/// An operation that has come to its end before it was done. What was undone is its last step; at feature level 1 there
-/// is no such step.
+/// Returns an operation that ended early. From feature level 2, a final step describes what was undone.
 fn ended(view: &View<'_>, operation: &Operation, state: OperationState, why: &str, undone: String) -> Operation {
     let mut operation = operation.clone();
     operation.state = state;

@@ -1,4 +1,4 @@
-//! An idempotency key as it is held in memory.
+//! The in-memory form of an idempotency key.
 
 use std::{cmp::Ordering, fmt, ops::Deref};
 
@@ -13,24 +13,24 @@ static DIGITS: [Option<u8>; 256] = {
     }
     digits
 };
-/// Symbols of a ULID. The first ten are its time.
+/// Number of symbols in a ULID. The first ten encode its timestamp.
 const SYMBOLS: usize = 26;
 const TIME_SYMBOLS: usize = 10;
 
-/// An idempotency key. Nearly all are ULIDs, which the SDK sends: they are held as the number that they spell, in 16 bytes
-/// instead of 48. In order of the text.
+/// An idempotency key, ordered by its text. Nearly all keys are ULIDs from the SDK, which are stored as numbers in 16
+/// bytes instead of 48.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Key {
-    /// A ULID in capitals, most significant byte first. Bytes, since they take no room for alignment.
+    /// An uppercase ULID, big-endian. A byte array avoids alignment padding.
     Ulid([u8; 16]),
-    /// Anything else, ULIDs in small letters included: what was sent is what is stored.
+    /// Any other key, including lowercase ULIDs. The text is stored exactly as sent.
     Text(Box<str>),
 }
 
 /// A key's text.
 pub(super) enum Text<'a> {
-    Spelled([u8; SYMBOLS]),
-    Kept(&'a str),
+    Encoded([u8; SYMBOLS]),
+    Borrowed(&'a str),
 }
 
 impl Deref for Text<'_> {
@@ -38,9 +38,9 @@ impl Deref for Text<'_> {
 
     fn deref(&self) -> &str {
         match self {
-            // It is made of symbols alone.
-            Self::Spelled(symbols) => std::str::from_utf8(symbols).unwrap_or_default(),
-            Self::Kept(text) => text,
+            // The symbols are ASCII, so this cannot fail.
+            Self::Encoded(symbols) => std::str::from_utf8(symbols).unwrap_or_default(),
+            Self::Borrowed(text) => text,
         }
     }
 }
@@ -53,7 +53,7 @@ impl Key {
         }
     }
 
-    /// The milliseconds since 1970 that a ULID begins with, in whichever case it is written; none for any other key.
+    /// Returns the timestamp of a ULID in either case, in ms since 1970. Returns `None` for any other key.
     pub(super) fn ulid_ms(&self) -> Option<u64> {
         let number = match self {
             Self::Ulid(bytes) => u128::from_be_bytes(*bytes),
@@ -71,9 +71,9 @@ impl Key {
                     *symbol = ALPHABET[(left & 31) as usize];
                     left >>= 5;
                 }
-                Text::Spelled(symbols)
+                Text::Encoded(symbols)
             }
-            Self::Text(text) => Text::Kept(text),
+            Self::Text(text) => Text::Borrowed(text),
         }
     }
 }
@@ -87,7 +87,7 @@ impl fmt::Display for Key {
 impl Ord for Key {
     fn cmp(&self, other: &Self) -> Ordering {
         match (self, other) {
-            // The symbols ascend as their codes do.
+            // Symbol values ascend with their ASCII codes, so numeric order equals text order.
             (Self::Ulid(own), Self::Ulid(other)) => own.cmp(other),
             _ => (*self.text()).cmp(&*other.text()),
         }
@@ -100,7 +100,7 @@ impl PartialOrd for Key {
     }
 }
 
-/// The number that a ULID spells; none for any other text.
+/// Decodes a ULID to its number. Returns `None` for any other text.
 fn number(text: &str) -> Option<u128> {
     // 26 symbols are 130 bits, so the first one is at most 7.
     if text.len() != SYMBOLS || text.as_bytes()[0] > b'7' {
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ulids_tell_their_time() {
+    fn ulid_timestamp_is_decoded() {
         let ms = |text| Key::new(text).ulid_ms();
         assert_eq!(ms("01ARZ3NDEKTSV4RRFFQ69G5FAV"), Some(1_469_922_850_259));
         assert_eq!(ms("01arz3ndektsv4rrffq69g5fav"), Some(1_469_922_850_259));
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_come_back_as_they_were_sent_and_in_order_of_their_text() {
+    fn keys_round_trip_and_sort_by_text() {
         let mut texts = [
             "01ARZ3NDEKTSV4RRFFQ69G5FAV",
             "01ARZ3NDEKTSV4RRFFQ69G5FAW",
@@ -158,8 +158,8 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_takes_as_many_bytes_as_it_says() {
-        // Beside the two counts of an `Arc`.
+    fn entry_size_matches_its_documentation() {
+        // Add the two reference counts of an `Arc`.
         assert_eq!(size_of::<super::super::Entry>() + 16, 96);
     }
 }

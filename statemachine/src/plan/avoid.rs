@@ -1,8 +1,8 @@
-//! Peers that are given nothing new for a while, because moves to them came to nothing.
+//! Backoff for peers to which moves have failed.
 //!
-//! A target that cannot get ready says so at once, or never says anything. Either way the best place for the shard is that
-//! target again, and nothing in the state says that it was tried: so whoever begins moves remembers it. This memory is soft:
-//! the leader's own, bounded by the peers and the moves that run, and a new leader that has none is a few moves behind.
+//! A target that cannot prepare either refuses at once or never responds. In both cases it remains the best placement
+//! for the shard, and the state does not record the attempt. The leader therefore tracks failures as soft state,
+//! bounded by the number of peers and running moves. A new leader starts without it, and may repeat a few failed moves.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,157 +12,158 @@ use crate::{
     record::{MoveStep, Shard, ShardId},
 };
 
-/// How long a peer is given nothing after a move to it came to nothing, in ms of mesh time; twice as long after each more.
-const FIRST_MS: u64 = 5_000;
-/// The longest that a peer is given nothing, in ms of mesh time.
-const LONGEST_MS: u64 = 300_000;
+/// The backoff after the first failed move to a peer, in ms of mesh time. It doubles with each further failure.
+const BACKOFF_MIN_MS: u64 = 5_000;
+/// Maximum backoff, in ms of mesh time.
+const BACKOFF_MAX_MS: u64 = 300_000;
 
-/// What is remembered of moves, and which peers are avoided for it.
+/// Tracks moves, and backs off from peers to which they failed.
 #[derive(Debug, Default, Clone)]
 pub struct Avoid {
-    seen: BTreeMap<ShardId, Seen>,
-    struck: BTreeMap<PeerId, Struck>,
+    seen: BTreeMap<ShardId, TrackedMove>,
+    backoffs: BTreeMap<PeerId, Backoff>,
 }
 
-/// A move that was begun or found.
+/// A move that was planned or observed.
 #[derive(Debug, Clone)]
-struct Seen {
+struct TrackedMove {
     to: PeerId,
-    /// The shard's epoch when it was seen: another one means that something else became of the shard.
+    /// The shard's epoch when the move was observed. A different epoch means that another command changed the shard.
     epoch: u64,
-    at: At,
+    at: MoveProgress,
 }
 
-/// How far a move was when it was seen last.
+/// A move's progress when it was last observed.
 #[derive(Debug, Clone, Copy)]
-enum At {
-    /// It was about to begin, when the shard's record had this version.
+enum MoveProgress {
+    /// The move was about to begin, and the shard's record had this version.
     Planned(u64),
-    /// It ran.
+    /// The move was running.
     Step(Revision, MoveStep),
 }
 
-/// A peer to which a move came to nothing, and none has succeeded since.
+/// The backoff of a peer to which a move failed, with no successful move since.
 #[derive(Debug, Default, Clone, Copy)]
-struct Struck {
+struct Backoff {
     times: u32,
     until_ms: u64,
 }
 
-/// What became of a move.
+/// The outcome of a tracked move.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Became {
+enum MoveOutcome {
     Succeeded,
-    /// Given up before the target was ready. Who cancels a move by hand is heard as well: what he took back is not begun anew at
-    /// once.
+    /// The move was aborted before the target was ready. This includes manual cancellation, so that a cancelled move
+    /// does not restart at once.
     Refused,
-    /// It runs, never began, or ended for another reason than its target.
+    /// The move is running, never began, or ended for a reason unrelated to its target.
     Other,
 }
 
-impl Seen {
-    fn became(&self, mesh: &MeshState, shard: &Shard) -> Became {
+impl TrackedMove {
+    fn outcome(&self, mesh: &MeshState, shard: &Shard) -> MoveOutcome {
         if shard.owner.as_ref() == Some(&self.to) {
-            return Became::Succeeded;
+            return MoveOutcome::Succeeded;
         }
         let (given_up, runs) = match self.at {
-            // The version counts: one for the beginning, and one for the end.
-            At::Planned(version) => (
+            // Beginning and ending the move each increment the version.
+            MoveProgress::Planned(version) => (
                 shard.meta.version > version.saturating_add(1),
                 shard.moving.as_ref().is_some_and(|moving| moving.to == self.to),
             ),
-            At::Step(begun, step) => (
+            MoveProgress::Step(begun, step) => (
                 step == MoveStep::Preparing,
                 shard.moving.as_ref().is_some_and(|moving| moving.begun == begun),
             ),
         };
-        // Of a target that loses its shards, moves are taken back: that says nothing of it.
+        // Moves to a draining or dead target are cancelled. That does not count as a refusal.
         match given_up && !runs && keeps(mesh, &self.to) && shard.epoch == self.epoch {
-            true => Became::Refused,
-            false => Became::Other,
+            true => MoveOutcome::Refused,
+            false => MoveOutcome::Other,
         }
     }
 }
 
 impl Avoid {
-    /// Looks at what has become of the moves that were seen before, and which run now.
+    /// Updates the backoffs from the outcomes of tracked moves, and tracks the moves that are running now.
     pub fn look(&mut self, mesh: &MeshState, now_ms: u64) {
         let seen = std::mem::take(&mut self.seen);
-        let over: Vec<(PeerId, Became)> = seen
+        let over: Vec<(PeerId, MoveOutcome)> = seen
             .into_iter()
             .filter_map(|(id, seen)| {
-                let became = seen.became(mesh, mesh.shard(&id)?);
-                Some((seen.to, became))
+                let outcome = seen.outcome(mesh, mesh.shard(&id)?);
+                Some((seen.to, outcome))
             })
             .collect();
-        // Who takes one shard and refuses another is avoided.
-        for (peer, became) in &over {
-            if *became == Became::Succeeded {
-                self.struck.remove(peer);
+        // Handle successes first, so that a peer that accepts one shard and refuses another is avoided.
+        for (peer, outcome) in &over {
+            if *outcome == MoveOutcome::Succeeded {
+                self.backoffs.remove(peer);
             }
         }
-        for (peer, became) in over {
-            if became == Became::Refused {
+        for (peer, outcome) in over {
+            if outcome == MoveOutcome::Refused {
                 self.strike(peer, now_ms);
             }
         }
-        self.struck.retain(|peer, _| mesh.peer(peer).is_some());
+        self.backoffs.retain(|peer, _| mesh.peer(peer).is_some());
         for shard in mesh.moving() {
             let Some(moving) = &shard.moving else { continue };
-            let seen = Seen {
+            let seen = TrackedMove {
                 to: moving.to.clone(),
                 epoch: shard.epoch,
-                at: At::Step(moving.begun, moving.step),
+                at: MoveProgress::Step(moving.begun, moving.step),
             };
             self.seen.insert(shard.id.clone(), seen);
         }
     }
 
-    /// Remembers moves that are about to begin: they may be over before the next look.
+    /// Tracks moves that are about to begin, because they may end before the next call of [`Avoid::look`].
     pub fn expect(&mut self, mesh: &MeshState, moves: &[Begin]) {
         for (id, epoch, to, _) in moves {
             let Some(shard) = mesh.shard(id) else { continue };
-            let seen = Seen {
+            let seen = TrackedMove {
                 to: to.clone(),
                 epoch: *epoch,
-                at: At::Planned(shard.meta.version),
+                at: MoveProgress::Planned(shard.meta.version),
             };
             self.seen.insert(id.clone(), seen);
         }
     }
 
-    /// Moves that end while the peer is avoided began before: they are the same story.
+    /// Starts or doubles a peer's backoff. Moves that fail during a backoff began before it, so they do not count
+    /// again.
     fn strike(&mut self, peer: PeerId, now_ms: u64) {
-        let struck = self.struck.entry(peer).or_default();
-        if struck.times > 0 && now_ms < struck.until_ms {
+        let backoff = self.backoffs.entry(peer).or_default();
+        if backoff.times > 0 && now_ms < backoff.until_ms {
             return;
         }
-        let wait_ms = FIRST_MS.saturating_mul(1 << struck.times.min(16)).min(LONGEST_MS);
-        struck.times = struck.times.saturating_add(1);
-        struck.until_ms = now_ms.saturating_add(wait_ms);
+        let wait_ms = BACKOFF_MIN_MS.saturating_mul(1 << backoff.times.min(16)).min(BACKOFF_MAX_MS);
+        backoff.times = backoff.times.saturating_add(1);
+        backoff.until_ms = now_ms.saturating_add(wait_ms);
     }
 
-    /// Peers that are given nothing now: their time is not over, or a move to them runs that tries them.
+    /// Returns the peers that get no shards now: their backoff has not ended, or a trial move to them is running.
     #[must_use]
     pub fn avoided(&self, mesh: &MeshState, now_ms: u64) -> BTreeSet<&PeerId> {
-        let struck = self.struck.iter();
-        let avoided = struck.filter(|(peer, struck)| now_ms < struck.until_ms || mesh.moving_to(peer).next().is_some());
+        let backoffs = self.backoffs.iter();
+        let avoided = backoffs.filter(|(peer, backoff)| now_ms < backoff.until_ms || mesh.moving_to(peer).next().is_some());
         avoided.map(|(peer, _)| peer).collect()
     }
 
-    /// Whether a peer is tried with one move, once its time is over, before it is given more.
+    /// Returns true if, after its backoff, a peer must complete one trial move before it gets more.
     #[must_use]
     pub fn tries(&self, peer: &PeerId) -> bool {
-        self.struck.contains_key(peer)
+        self.backoffs.contains_key(peer)
     }
 
-    /// How long until a peer may be given something again, in ms; none where none is waited for.
+    /// Returns the time until the next backoff ends, in ms, or `None` if none is running.
     #[must_use]
     pub fn next_ms(&self, now_ms: u64) -> Option<u64> {
         let left = self
-            .struck
+            .backoffs
             .values()
-            .map(|struck| struck.until_ms.saturating_sub(now_ms));
+            .map(|backoff| backoff.until_ms.saturating_sub(now_ms));
         left.filter(|left| *left > 0).min()
     }
 }

@@ -12,7 +12,7 @@ use crate::{
     record::{Namespace, NamespaceSpec, Shard, ShardStatus},
 };
 
-/// Returns the members with busy, unfit and stopping peers marked as taking nothing.
+/// Returns the members with busy, unfit and stopping peers marked as accepting no shards.
 pub(super) fn ready(members: Members, loads: &Loads) -> Members {
     members.taking_only(|peer| Readiness::of(loads, peer).takes())
 }

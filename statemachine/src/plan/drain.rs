@@ -1,10 +1,10 @@
-//! How a peer is drained, and what that waits for.
+//! Plans the drain of a peer, and describes its progress.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     drain_peers,
-    shards::{about_to_drain, keeps, somebody_takes},
+    shards::{about_to_drain, keeps, has_eligible_target},
 };
 use crate::{
     MeshState, NamespaceId, PeerId, Record,
@@ -13,21 +13,22 @@ use crate::{
     },
 };
 
-/// The most shards of a peer that are looked at for what keeps them there. Those behind come within it as others move.
-const LOOKED_AT_MAX: usize = 1_000;
-/// The most namespaces that are looked at for who could take their shards.
+/// Maximum number of a peer's shards that are inspected for blockers. Later shards are inspected as earlier ones move
+/// away.
+const INSPECTED_MAX: usize = 1_000;
+/// Maximum number of namespaces that are checked for an eligible target.
 const NAMESPACES_MAX: usize = 4;
 
 /// The plan of a drain.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Plan {
-    /// What is done, in order. The first is done by the command that starts the drain.
+    /// The steps, in order. The command that starts the drain performs the first.
     pub steps: Vec<Step>,
-    /// How many shards have to move.
+    /// Number of shards that must move.
     pub moves: u32,
 }
 
-/// Plans the drain of a peer as the mesh is now.
+/// Plans the drain of a peer in the current state.
 #[must_use]
 pub fn plan(mesh: &MeshState, peer: &Peer) -> Plan {
     let step = |name: &str, phase| Step {
@@ -44,27 +45,28 @@ pub fn plan(mesh: &MeshState, peer: &Peer) -> Plan {
     }
 }
 
-/// What a drain waits for while `step` is the one that is worked on, in one line.
+/// Describes in one line what a drain waits for during `step`.
 #[must_use]
 pub fn waits_for(mesh: &MeshState, peer: &Peer, step: usize, forced: bool) -> String {
-    Seen::now(mesh).waits_for(peer, step, forced)
+    ShardView::now(mesh).waits_for(peer, step, forced)
 }
 
-/// A drain that waits for shards, with what it waits for now; none where its record says so already, or where it waits for none.
+/// Returns the drain with its progress updated. Returns `None` if its record is up to date, or if it waits for no
+/// shards.
 #[must_use]
 pub fn noted(mesh: &MeshState, before: &Operation) -> Option<Operation> {
-    let seen = Seen::now(mesh);
+    let seen = ShardView::now(mesh);
     let OperationKind::DrainPeer(peer) = &before.kind else {
         return None;
     };
     let waits = !before.terms.forced && mesh.feature_level() >= 2 && mesh.seats(peer) > 0;
-    waits.then(|| seen.further(before)).flatten()
+    waits.then(|| seen.updated_drain(before)).flatten()
 }
 
-/// The drains whose peers hold something else once these records are put, as they are then.
+/// Returns the updated drains of peers that gain or lose shards through `puts`.
 #[must_use]
 pub fn progress(mesh: &MeshState, puts: &[Record]) -> Vec<Operation> {
-    let mut seen = Seen::now(mesh);
+    let mut seen = ShardView::now(mesh);
     for put in puts {
         if let Record::Shard(after) = put {
             seen.put(after);
@@ -74,18 +76,18 @@ pub fn progress(mesh: &MeshState, puts: &[Record]) -> Vec<Operation> {
     let drains: Vec<&Operation> = touched
         .filter_map(|(peer, _)| mesh.operation(mesh.peer(peer)?.operation.as_ref()?))
         .collect();
-    // Every node does this with every entry: however many drain, they share what is looked at.
-    seen.looked_at_max = LOOKED_AT_MAX / drains.len().max(1);
-    drains.into_iter().filter_map(|drain| seen.further(drain)).collect()
+    // Every node runs this for every entry, so all drains share one inspection budget.
+    seen.inspected_max = INSPECTED_MAX / drains.len().max(1);
+    drains.into_iter().filter_map(|drain| seen.updated_drain(drain)).collect()
 }
 
-/// What a drain that runs out of time leaves with its peer.
+/// Describes the shards and replicas that a peer still holds when its drain ends early.
 #[must_use]
 pub fn left(mesh: &MeshState, peer: &PeerId) -> String {
-    Seen::now(mesh).seats(peer).left()
+    ShardView::now(mesh).seats(peer).left()
 }
 
-/// How many shards of peers are paused or disabled, which a drain waits for, and the first few of them in words.
+/// Counts the peers' paused and disabled shards, which block a drain, and describes the first few.
 #[must_use]
 pub fn held<'a>(mesh: &MeshState, peers: impl IntoIterator<Item = &'a PeerId>) -> (u64, String) {
     let mut causes = Causes::default();
@@ -98,12 +100,12 @@ pub fn held<'a>(mesh: &MeshState, peers: impl IntoIterator<Item = &'a PeerId>) -
     (causes.all as u64, causes.text())
 }
 
-/// Whether any shard of the mesh is paused or disabled.
+/// Returns true if any shard of the mesh is paused or disabled.
 fn is_anything_held(mesh: &MeshState) -> bool {
     mesh.shards_of_status(ShardStatus::Paused) > 0 || mesh.shards_of_status(ShardStatus::Disabled) > 0
 }
 
-/// What a peer has to do with a shard.
+/// A peer's role for a shard.
 #[derive(Debug, Clone, Copy)]
 enum Seat {
     Owned,
@@ -111,7 +113,7 @@ enum Seat {
     Incoming,
 }
 
-/// What a peer has to do with shards.
+/// A peer's number of shards in each role.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 struct Seats {
     owned: u64,
@@ -120,7 +122,7 @@ struct Seats {
 }
 
 impl Seats {
-    /// Who has to do with a shard, and as what.
+    /// Returns the peers involved in a shard, with their roles.
     fn of(shard: &Shard) -> impl Iterator<Item = (&PeerId, Seat)> {
         let target = shard.moving.as_ref().map(|moving| &moving.to);
         let owner = shard.owner.iter().map(|peer| (peer, Seat::Owned));
@@ -137,7 +139,7 @@ impl Seats {
         *count += 1;
     }
 
-    /// What it holds, in words.
+    /// Describes the counts of owned shards and replicas.
     fn left(self) -> String {
         match (self.owned, self.copies) {
             (0, copies) if copies > 0 => many(copies, "copy"),
@@ -147,26 +149,26 @@ impl Seats {
     }
 }
 
-/// The shards as they are once some are put.
-struct Seen<'a> {
+/// A view of the mesh's shards with uncommitted changes applied.
+struct ShardView<'a> {
     mesh: &'a MeshState,
     puts: BTreeMap<&'a ShardId, &'a Shard>,
-    /// By peer: its seats in those shards as they were, and as they are put.
+    /// For each peer, its role counts in the changed shards, before and after the change.
     seats: BTreeMap<&'a PeerId, (Seats, Seats)>,
-    /// Peers that are given nothing: their own drain comes.
+    /// Peers that get no shards, because they are queued for a drain.
     leaving: BTreeSet<&'a PeerId>,
-    /// How many shards of a peer are looked at for what keeps them there.
-    looked_at_max: usize,
+    /// Maximum number of a peer's shards that are inspected for blockers.
+    inspected_max: usize,
 }
 
-impl<'a> Seen<'a> {
+impl<'a> ShardView<'a> {
     fn now(mesh: &'a MeshState) -> Self {
         Self {
             mesh,
             puts: BTreeMap::new(),
             seats: BTreeMap::new(),
             leaving: about_to_drain(mesh),
-            looked_at_max: LOOKED_AT_MAX,
+            inspected_max: INSPECTED_MAX,
         }
     }
 
@@ -195,8 +197,8 @@ impl<'a> Seen<'a> {
         }
     }
 
-    /// A drain that runs, as far as it is; none where its record says so already.
-    fn further(&self, before: &Operation) -> Option<Operation> {
+    /// Returns a running drain with its progress updated, or `None` if its record is up to date.
+    fn updated_drain(&self, before: &Operation) -> Option<Operation> {
         let OperationKind::DrainPeer(peer) = &before.kind else {
             return None;
         };
@@ -250,11 +252,11 @@ impl<'a> Seen<'a> {
                     "owns nothing; waits for {} to be placed elsewhere",
                     many(copies, "copy")
                 );
-                (what, self.keep_copies(peer))
+                (what, self.replica_blockers(peer))
             }
             Seats { owned, .. } => {
                 let what = format!("waits for {} to move", many(owned, "shard"));
-                (what, self.keep_shards(peer))
+                (what, self.shard_blockers(peer))
             }
         };
         match causes.all {
@@ -263,16 +265,16 @@ impl<'a> Seen<'a> {
         }
     }
 
-    /// Why shards stay with their owner: those that are held, those that nobody takes, those that are on their way.
-    fn keep_shards(&self, peer: &Peer) -> Causes {
+    /// Lists why shards are still on their owner: they are paused or disabled, have no eligible target, or are moving.
+    fn shard_blockers(&self, peer: &Peer) -> Causes {
         let mut causes = Causes::default();
         let is_its = |shard: &&Shard| shard.owner.as_ref() == Some(&peer.id);
         if is_anything_held(self.mesh) {
-            let owned = self.mesh.owned_by(&peer.id).take(self.looked_at_max);
+            let owned = self.mesh.owned_by(&peer.id).take(self.inspected_max);
             let owned = owned.filter_map(|id| self.shard(id)).filter(is_its);
             owned.for_each(|shard| causes.add_held(shard));
         }
-        // From one namespace to the next: there may be tens of thousands of shards of each.
+        // Skip from one namespace to the next, because each may have tens of thousands of shards.
         let next = |last: Option<&'a Shard>| {
             let last = last.map(|shard| ShardId {
                 namespace: shard.id.namespace.clone(),
@@ -296,11 +298,11 @@ impl<'a> Seen<'a> {
         causes
     }
 
-    /// Why copies stay where they are: their shard is on its way, or has nowhere to go itself.
-    fn keep_copies(&self, peer: &Peer) -> Causes {
+    /// Lists why replicas are still on the peer: their shard is moving, or has no eligible owner itself.
+    fn replica_blockers(&self, peer: &Peer) -> Causes {
         let mut causes = Causes::default();
         let mut stranded = Vec::new();
-        for id in self.mesh.copied_by(&peer.id).take(self.looked_at_max) {
+        for id in self.mesh.copied_by(&peer.id).take(self.inspected_max) {
             let Some(shard) = self.shard(id).filter(|shard| shard.replicas.contains(&peer.id)) else {
                 continue;
             };
@@ -315,7 +317,7 @@ impl<'a> Seen<'a> {
         causes
     }
 
-    /// The namespaces of these shards, in their order, of which no other peer may be given any now.
+    /// Adds a cause for each namespace of these shards in which no other peer currently accepts shards.
     fn add_stranded(&self, causes: &mut Causes, peer: &Peer, shards: impl Iterator<Item = &'a ShardId>) {
         let mut namespaces: Vec<&NamespaceId> = Vec::new();
         for id in shards {
@@ -327,14 +329,14 @@ impl<'a> Seen<'a> {
             }
         }
         for id in namespaces {
-            if !somebody_takes(self.mesh, id, &peer.id, &self.leaving) {
+            if !has_eligible_target(self.mesh, id, &peer.id, &self.leaving) {
                 causes.add(|| format!("nobody can take shards of {id}"));
             }
         }
     }
 }
 
-/// Why something waits: the first few in words, and how many there are.
+/// The causes of a wait: descriptions of the first few, and the total count.
 #[derive(Debug, Default)]
 struct Causes {
     named: Vec<String>,
@@ -364,7 +366,7 @@ impl Causes {
     }
 }
 
-/// `1 shard`, `2 shards`, `2 copies`.
+/// Formats a count with its noun: `1 shard`, `2 shards`, `2 copies`.
 fn many(count: u64, what: &str) -> String {
     match (count, what.strip_suffix('y')) {
         (1, _) => format!("1 {what}"),

@@ -1,4 +1,4 @@
-//! How several peers are drained, a few at a time.
+//! Plans a multi-peer drain, which drains a few peers at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,19 +11,19 @@ use crate::{
     selector::Selector,
 };
 
-/// The most names that one line tells.
+/// Maximum number of names in one line of detail.
 pub(super) const NAMED_MAX: usize = 3;
 
-/// The peers that a selector selects, and how many of them are set aside already.
+/// The peers that a selector matches.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Choice {
-    /// Active and cordoned, in order of id.
+    /// The active and cordoned peers, ordered by id.
     pub peers: Vec<PeerId>,
-    /// Draining, drained, or about to be drained by another operation: nothing is left to begin.
+    /// Number of matching peers that are draining, drained, or queued in another operation. They need no new drain.
     pub set_aside: u64,
 }
 
-/// Chooses the peers as the mesh is now.
+/// Selects the peers in the current state.
 #[must_use]
 pub fn choose(mesh: &MeshState, selector: &Selector) -> Choice {
     let mut choice = Choice {
@@ -44,7 +44,7 @@ pub fn choose(mesh: &MeshState, selector: &Selector) -> Choice {
     choice
 }
 
-/// The steps of such an operation.
+/// Returns the steps of a multi-peer drain.
 #[must_use]
 pub fn steps(peers: usize, at_once: u32) -> Vec<Step> {
     let step = |name: String, phase| Step { name, phase };
@@ -59,14 +59,14 @@ pub fn steps(peers: usize, at_once: u32) -> Vec<Step> {
 pub struct Shortage {
     /// The cluster.
     pub cluster: ClusterId,
-    /// How many active peers it would be left with.
+    /// Number of active peers that would remain.
     pub left: u64,
-    /// How many it has to keep.
+    /// Minimum number of active peers.
     pub needed: u64,
 }
 
-/// What would be left of the active peers of every cluster that loses some: the one that is worst off. Peers that other
-/// running operations are about to drain count as gone. None where no active peer goes.
+/// Returns the cluster that would have the fewest active peers left, among those that lose some. Peers queued in other
+/// running drains count as gone. Returns `None` if no active peer is drained.
 #[must_use]
 pub fn active_left(mesh: &MeshState, going: &BTreeSet<&PeerId>, needed: u64) -> Option<Shortage> {
     let losing = going.iter().filter_map(|id| mesh.peer(id));
@@ -93,7 +93,7 @@ pub fn active_left(mesh: &MeshState, going: &BTreeSet<&PeerId>, needed: u64) -> 
     })
 }
 
-/// The peers of an operation that drains several.
+/// Returns the selection of a multi-peer drain, or `None` for other operations.
 #[must_use]
 pub fn selection(operation: &Operation) -> Option<&Selection> {
     match &operation.kind {
@@ -102,32 +102,32 @@ pub fn selection(operation: &Operation) -> Option<&Selection> {
     }
 }
 
-/// One step of the controller: what has become of the peers, and which come next.
+/// One round of the controller: the peers' current states, and the drains to begin.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Round {
-    /// The peers as they are after this round, apart from those that begin.
+    /// The peers' states after this round, before the drains in `begin` are started.
     pub peers: Vec<Selected>,
-    /// The places of those whose drain begins now.
+    /// Indexes of the peers whose drain begins now.
     pub begin: Vec<usize>,
-    /// What the operation waits for after this round.
+    /// The operation's detail after this round.
     pub waits_for: String,
 }
 
 impl Round {
-    /// Whether there is nothing to be done.
+    /// Returns true if the round would change nothing.
     #[must_use]
     pub fn is_idle(&self, operation: &Operation, selection: &Selection) -> bool {
         self.begin.is_empty() && self.peers == selection.peers && self.waits_for == operation.detail && !self.is_over()
     }
 
-    /// Whether nothing is left to do for any peer.
+    /// Returns true if every peer has reached a final state.
     #[must_use]
     pub fn is_over(&self) -> bool {
         self.begin.is_empty() && self.peers.iter().all(|selected| selected.state.is_settled())
     }
 }
 
-/// What comes next for a running operation, as the mesh is now.
+/// Computes the next round of a running operation.
 #[must_use]
 pub fn round(mesh: &MeshState, operation: &Operation, selection: &Selection) -> Round {
     let mut peers = selection.peers.clone();
@@ -135,7 +135,7 @@ pub fn round(mesh: &MeshState, operation: &Operation, selection: &Selection) -> 
         .iter_mut()
         .filter(|selected| selected.state == SelectedState::Draining)
     {
-        selected.state = became(mesh, selected);
+        selected.state = current_state(mesh, selected);
     }
     let draining = peers
         .iter()
@@ -147,7 +147,7 @@ pub fn round(mesh: &MeshState, operation: &Operation, selection: &Selection) -> 
         .saturating_sub(mesh.operations_running());
     let mut begin = Vec::new();
     let mut held = None;
-    let mut guard = Guard::new(mesh, operation.terms.forced);
+    let mut guard = ActivePeersGuard::new(mesh, operation.terms.forced);
     for (at, selected) in peers.iter_mut().enumerate() {
         if selected.state != SelectedState::Waiting {
             continue;
@@ -160,7 +160,7 @@ pub fn round(mesh: &MeshState, operation: &Operation, selection: &Selection) -> 
             continue;
         }
         match peer.status {
-            // Somebody else was faster: theirs is followed, and theirs to cancel.
+            // Another request already drains this peer. Follow that drain, but do not own it.
             PeerStatus::Draining => {
                 (selected.state, selected.operation) = (SelectedState::Draining, peer.operation.clone());
                 free -= 1;
@@ -188,8 +188,8 @@ pub fn round(mesh: &MeshState, operation: &Operation, selection: &Selection) -> 
     }
 }
 
-/// What has become of a peer whose drain was begun.
-fn became(mesh: &MeshState, selected: &Selected) -> SelectedState {
+/// Returns the current state of a peer whose drain has begun.
+fn current_state(mesh: &MeshState, selected: &Selected) -> SelectedState {
     let Some(peer) = mesh.peer(&selected.peer) else {
         return SelectedState::Gone;
     };
@@ -198,7 +198,7 @@ fn became(mesh: &MeshState, selected: &Selected) -> SelectedState {
         Some(OperationState::Running) => SelectedState::Draining,
         Some(OperationState::Failed) => SelectedState::Failed,
         Some(OperationState::Cancelled) => SelectedState::Returned,
-        // Drained, and possibly brought back since; or its record had to make room.
+        // The drain succeeded and may have been undone since, or its record was pruned.
         Some(OperationState::Succeeded) | None => match peer.status {
             PeerStatus::Drained => SelectedState::Drained,
             PeerStatus::Draining => SelectedState::Draining,
@@ -207,14 +207,14 @@ fn became(mesh: &MeshState, selected: &Selected) -> SelectedState {
     }
 }
 
-/// Keeps as many peers of each cluster active as there have to be, while drains begin.
-struct Guard<'a> {
+/// Enforces each cluster's minimum of active peers while drains begin.
+struct ActivePeersGuard<'a> {
     mesh: &'a MeshState,
     needed: u64,
     taken: BTreeMap<&'a ClusterId, u64>,
 }
 
-impl<'a> Guard<'a> {
+impl<'a> ActivePeersGuard<'a> {
     fn new(mesh: &'a MeshState, forced: bool) -> Self {
         let needed = if forced { 0 } else { needed(mesh) };
         Self {
@@ -233,7 +233,7 @@ impl<'a> Guard<'a> {
         let enough = self.needed.saturating_add(*taken).saturating_add(1);
         let active = self.mesh.peers_after(None);
         let active = active.filter(|other| other.status == PeerStatus::Active && other.spec.cluster == *cluster);
-        // No further than it takes to know that there are enough.
+        // Stop counting once there are enough.
         let active = active.take(usize::try_from(enough).unwrap_or(usize::MAX)).count() as u64;
         if active < enough {
             let needed = self.needed;
@@ -246,7 +246,7 @@ impl<'a> Guard<'a> {
     }
 }
 
-/// How many active peers every cluster keeps that loses some to a drain of several: one at least.
+/// Returns the number of active peers that a cluster must keep in a multi-peer drain. It is at least one.
 #[must_use]
 pub fn needed(mesh: &MeshState) -> u64 {
     mesh.settings().peers_active_min.max(1)
@@ -271,13 +271,13 @@ fn waits_for(peers: &[Selected], begin: &[usize], held: Option<String>) -> Strin
     text
 }
 
-/// The first few names, and how many more there are.
+/// Formats the first few names, and the number of others.
 #[must_use]
 pub fn names(all: &[&str]) -> String {
     first_of(all.get(..NAMED_MAX).unwrap_or(all), all.len())
 }
 
-/// These names, and how many more there are where there are `all` of them.
+/// Formats `named`, and the number of others out of `all`.
 pub(super) fn first_of(named: &[&str], all: usize) -> String {
     let shown = named.join(", ");
     match all.saturating_sub(named.len()) {

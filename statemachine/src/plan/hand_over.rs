@@ -1,6 +1,6 @@
 //! Hand-over: a peer that is about to stop reports `HANDING_OVER`, and [`super::reconcile`] moves its shards away.
 //!
-//! Nothing of it is replicated but the moves. A new leader goes on after the peer's next heartbeat.
+//! Only the moves are replicated. A new leader continues after the peer's next heartbeat.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! Planners: pure functions from a state to the steps of an operation. The API previews with them, handlers commit
-//! them, controllers carry them out; none makes a choice of its own.
+//! Planners: pure functions from a state to the steps of an operation. The API uses them for previews, handlers commit
+//! their results, and controllers execute them. None of these makes planning decisions of its own.
 
 pub mod avoid;
 pub mod by_load;

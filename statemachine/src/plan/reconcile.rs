@@ -1,5 +1,5 @@
-//! What is to be done next so that shards are where they can stay: looked at as a whole, again and again, so that nothing has
-//! to be remembered and any leader goes on where another was stopped.
+//! Computes the next actions that bring every shard to a peer that can keep it. Each round starts from the full state,
+//! so any leader can continue where another stopped.
 
 use std::{
     cell::LazyCell,
@@ -21,34 +21,34 @@ use crate::{
     record::{Cause, Move, MoveStep, Namespace, NamespacePhase, Peer, Shard, ShardId, ShardStatus},
 };
 
-/// The most of each kind that one round does.
+/// Maximum number of actions of each kind per round.
 pub const ROUND_MAX: usize = 500;
-/// The longest time that shards without an owner wait for starting peers. Otherwise the fastest peer would get all.
+/// Maximum time that shards without an owner wait for starting peers. Otherwise the fastest peer would get all.
 const START_UP_MS: u64 = 2_000;
 
-/// What is to be done next.
+/// The actions of one round.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Round {
-    /// Moves whose step is over: their source is dead, their target can no longer take them, or they took too long.
+    /// Move steps to end, because the source is dead, the target is no longer eligible, or the step timed out.
     pub end: Vec<EndMoveStep>,
-    /// Shards that cannot stay with their owner, and that may begin to move now.
+    /// Moves to begin now, for shards that cannot stay with their owner.
     pub begin: Vec<Begin>,
-    /// Shards whose replicas cannot stay: which, its version, and its replicas from now on.
+    /// Replica changes: the shard, its version, and its new replicas.
     pub copies: Vec<(ShardId, u64, Vec<PeerId>)>,
-    /// Shards that would have to move, and wait until fewer others do.
+    /// Number of shards that must move but wait for a concurrency limit.
     pub waiting: u64,
-    /// Shards that would have to move, and that nobody can take.
+    /// Number of shards that must move but have no eligible target.
     pub stuck: u64,
 }
 
 impl Round {
-    /// Whether nothing is to be done.
+    /// Returns true if the round has no actions.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.end.is_empty() && self.begin.is_empty() && self.copies.is_empty()
     }
 
-    /// What begins its moves, at most so many: those of a drain as part of its operation.
+    /// Returns commands that begin at most `most` moves. Moves of a drain are grouped under its operation.
     #[must_use]
     pub fn moves(&self, mesh: &MeshState, most: usize) -> Vec<BeginMoves> {
         let mut all: BTreeMap<Option<OperationId>, Vec<Begin>> = BTreeMap::new();
@@ -60,7 +60,7 @@ impl Round {
     }
 }
 
-/// The drain that a move is a part of.
+/// Returns the drain that a move belongs to.
 fn drain_of(mesh: &MeshState, (id, _, _, cause): &Begin) -> Option<OperationId> {
     match cause {
         Cause::Drained => {
@@ -105,15 +105,15 @@ pub fn round(mesh: &MeshState, now_ms: u64, avoid: &Avoid, loads: &Loads) -> Rou
     let leaving = about_to_drain(mesh);
     let mut projection = Projection::new(mesh, loads);
     let mut previous: Option<(HoldersKey<'_>, Takers)> = None;
-    let mut turn = Turn {
+    let mut scheduler = MoveScheduler {
         running: Running::now(mesh),
         slow: slow(mesh, now_ms),
-        over: false,
+        blocked: false,
         avoid,
         tried: BTreeSet::new(),
     };
     let avoided = avoid.avoided(mesh, now_ms);
-    // In order of namespace, as shards are.
+    // Shard ids sort by namespace, so each namespace is one chunk.
     let homeless: Vec<&ShardId> = homeless.into_iter().collect();
     for homeless in homeless.chunk_by(|one, next| one.namespace == next.namespace) {
         let Some(id) = homeless.first().map(|shard| &shard.namespace) else {
@@ -136,8 +136,8 @@ pub fn round(mesh: &MeshState, now_ms: u64, avoid: &Avoid, loads: &Loads) -> Rou
             round.waiting += shards.extract_if(.., |shard| shard.owner.is_none()).count() as u64;
         }
         heaviest_first(&mut shards, loads);
-        turn.over = false;
-        place(mesh, namespace, takers, &shards, &mut projection, &mut turn, &mut round);
+        scheduler.blocked = false;
+        place(mesh, namespace, takers, &shards, &mut projection, &mut scheduler, &mut round);
     }
     round
 }
@@ -172,7 +172,7 @@ impl Takers {
     }
 }
 
-/// What ends the step that a move is at, if anything does.
+/// Returns the command that ends a move's current step, if the step must end.
 fn end(mesh: &MeshState, loads: &Loads, shard: &Shard, now_ms: u64) -> Option<EndMoveStep> {
     let Move {
         begun,
@@ -196,22 +196,22 @@ fn end(mesh: &MeshState, loads: &Loads, shard: &Shard, now_ms: u64) -> Option<En
     })
 }
 
-/// Whose turn it is. Shards of a namespace begin to move in their order, however many may at once: each place depends on those
-/// before it, so that where they all go does not depend on how it is cut into rounds, or on who leads. Only where a peer is slow
-/// do others go before those that wait for it.
-struct Turn<'a> {
+/// Starts a namespace's moves in shard order, whatever the concurrency limits. Each placement depends on the earlier
+/// ones, so a fixed order makes the result independent of round boundaries and leader changes. A shard may be overtaken
+/// only if it waits for a slow peer.
+struct MoveScheduler<'a> {
     running: Running,
-    /// Peers with a move that has used up half of the time for its step.
+    /// Peers in a move that has used half of its step timeout.
     slow: BTreeSet<PeerId>,
-    /// Somebody in this namespace waits: nobody after it begins.
-    over: bool,
+    /// True once a shard of this namespace waits. No later shard may begin.
+    blocked: bool,
     avoid: &'a Avoid,
-    /// Those who are tried with a move of this round.
+    /// Peers that got a trial move in this round.
     tried: BTreeSet<PeerId>,
 }
 
-impl Turn<'_> {
-    /// Whether a shard waits because of a peer that is slow, and not for its turn.
+impl MoveScheduler<'_> {
+    /// Returns true if a shard waits for a slow peer, and not for its turn.
     fn waits_for_slow(&self, mesh: &MeshState, shard: &Shard, to: Option<&PeerId>) -> bool {
         let peers = shard.owner.iter().chain(to);
         peers
@@ -220,7 +220,7 @@ impl Turn<'_> {
     }
 }
 
-/// Peers that take long over a step of a move.
+/// Returns the peers in moves that have used more than half of their step timeout.
 fn slow(mesh: &MeshState, now_ms: u64) -> BTreeSet<PeerId> {
     let mut slow = BTreeSet::new();
     for shard in mesh.moving() {
@@ -235,19 +235,19 @@ fn slow(mesh: &MeshState, now_ms: u64) -> BTreeSet<PeerId> {
     slow
 }
 
-/// What is to be done about a shard.
+/// The kind of placement that a shard needs.
 enum Need {
     Owner,
     Copies,
 }
 
-/// What a shard needs, if anything can be done about it now. Whatever cannot is counted.
+/// Returns the placement that a shard needs, if it is possible now. Otherwise counts the shard as waiting or stuck.
 fn need(
     mesh: &MeshState,
     loads: &Loads,
     takers: &Takers,
     shard: &Shard,
-    turn: &mut Turn<'_>,
+    scheduler: &mut MoveScheduler<'_>,
     round: &mut Round,
 ) -> Option<Need> {
     let keeps = |peer: &PeerId| keeps(mesh, peer);
@@ -258,7 +258,7 @@ fn need(
     match shard.status {
         ShardStatus::Active => {}
         ShardStatus::Moving => return None,
-        // It stays with its owner; a copy that cannot stay goes elsewhere all the same.
+        // The shard stays with its owner, but a replica on a lost peer is still replaced.
         ShardStatus::Paused | ShardStatus::Disabled => {
             round.stuck += u64::from(!stays);
             return (!shard.replicas.iter().all(keeps)).then_some(Need::Copies);
@@ -277,31 +277,31 @@ fn need(
         .filter(|(member, _)| member.takes);
     if !stays {
         let some = takers.next().is_some();
-        let free = some && !turn.over && turn.running.lets_go(mesh, shard);
-        turn.over |= some && !free && !turn.waits_for_slow(mesh, shard, None);
+        let free = some && !scheduler.blocked && scheduler.running.lets_go(mesh, shard);
+        scheduler.blocked |= some && !free && !scheduler.waits_for_slow(mesh, shard, None);
         round.stuck += u64::from(!some && !able);
         round.waiting += u64::from(!free && able);
         return free.then_some(Need::Owner);
     }
-    // Nobody new can take a copy: then it is well as it is, unless somebody has to give one up.
+    // If no other peer can take a replica, change nothing unless a current replica must go.
     let settled = shard.replicas.iter().all(keeps) && takers.all(|(_, peer)| shard.involves(peer));
     (!settled).then_some(Need::Copies)
 }
 
-/// Finds a place for a namespace's shards that have none. Looks at the whole namespace only where that can come to something.
+/// Places a namespace's shards that need an owner or replica. Computes the full layout only if it is needed.
 fn place(
     mesh: &MeshState,
     namespace: &Namespace,
     takers: &Takers,
     homeless: &[&Shard],
     projection: &mut Projection<'_>,
-    turn: &mut Turn<'_>,
+    scheduler: &mut MoveScheduler<'_>,
     round: &mut Round,
 ) {
     let loads = projection.loads();
     let needs: Vec<(&Shard, Need)> = homeless
         .iter()
-        .filter_map(|shard| need(mesh, loads, takers, shard, turn, round).map(|need| (*shard, need)))
+        .filter_map(|shard| need(mesh, loads, takers, shard, scheduler, round).map(|need| (*shard, need)))
         .collect();
     if needs.is_empty() {
         return;
@@ -309,10 +309,10 @@ fn place(
     let (id, spec) = (&namespace.id, &namespace.spec);
     let layout = LazyCell::new(|| layout(mesh, id, spec, takers.ready.clone(), Purpose::Repair));
     let mut targets = Targets::new(mesh, id, spec, &takers.all, projection);
-    turn.over = false;
+    scheduler.blocked = false;
     for (shard, need) in needs {
         match need {
-            Need::Owner if turn.over => round.waiting += 1,
+            Need::Owner if scheduler.blocked => round.waiting += 1,
             Need::Owner => {
                 // The strategy moves no shard off an owner that could keep it, as one that hands over could.
                 let by_strategy = !targets.is_measured && !shard.owner.as_ref().is_some_and(|owner| keeps(mesh, owner));
@@ -324,7 +324,7 @@ fn place(
                     continue;
                 };
                 targets.add_move(shard, to);
-                own(mesh, shard, &takers.all.ids[to], turn, round);
+                begin_move(mesh, shard, &takers.all.ids[to], scheduler, round);
             }
             Need::Copies => {
                 let copies = layout.copies(shard, namespace.spec.replicas, |peer| keeps(mesh, peer));
@@ -337,14 +337,14 @@ fn place(
 }
 
 /// Begins a shard's move, or counts it as waiting.
-fn own(mesh: &MeshState, shard: &Shard, to: &PeerId, turn: &mut Turn<'_>, round: &mut Round) {
-    // Who refused others is tried with one: who comes after it finds another place, or waits.
-    if turn.tried.contains(to) {
+fn begin_move(mesh: &MeshState, shard: &Shard, to: &PeerId, scheduler: &mut MoveScheduler<'_>, round: &mut Round) {
+    // A peer that refused earlier moves gets one trial move. Later shards go elsewhere or wait.
+    if scheduler.tried.contains(to) {
         round.waiting += 1;
         return;
     }
-    if round.begin.len() >= ROUND_MAX || !turn.running.admits(mesh, shard, to) {
-        turn.over |= !turn.waits_for_slow(mesh, shard, Some(to));
+    if round.begin.len() >= ROUND_MAX || !scheduler.running.admits(mesh, shard, to) {
+        scheduler.blocked |= !scheduler.waits_for_slow(mesh, shard, Some(to));
         round.waiting += 1;
         return;
     }
@@ -359,9 +359,9 @@ fn own(mesh: &MeshState, shard: &Shard, to: &PeerId, turn: &mut Turn<'_>, round:
     } else {
         Cause::Died
     };
-    turn.running.add(shard, to);
-    if turn.avoid.tries(to) {
-        turn.tried.insert(to.clone());
+    scheduler.running.add(shard, to);
+    if scheduler.avoid.tries(to) {
+        scheduler.tried.insert(to.clone());
     }
     round.begin.push((shard.id.clone(), shard.epoch, to.clone(), cause));
 }

@@ -1,4 +1,5 @@
-//! Where the shards of a namespace go when its strategy, its peers or its copies are chosen anew, and what is left of the way.
+//! Plans the placement of a namespace's shards under a new strategy, selector or replica count, and computes the
+//! remaining moves.
 
 use super::{
     by_load::{next_layout, ready},
@@ -11,10 +12,10 @@ use crate::{
     record::{Cause, Health, Namespace, NamespaceSpec, PeerStatus, Shard, ShardId, ShardStatus, Target},
 };
 
-/// Where a namespace's shards would be under another description of it.
+/// Computes the placement of a namespace's shards under a new spec.
 ///
-/// As many shards as `spec` has are looked at; apply refuses another number of them.
-/// None where it is no longer `wanted` in the middle.
+/// It places as many shards as `spec` has; apply rejects a changed shard count. Returns `None` if `wanted` turns false
+/// during the computation.
 #[must_use]
 pub fn target(
     mesh: &MeshState,
@@ -36,7 +37,7 @@ pub fn target(
     )?;
     let owners = placed.map.owners.iter().map(|owner| {
         let index = owner.and_then(|index| u16::try_from(index).ok());
-        index.unwrap_or(Target::NOBODY)
+        index.unwrap_or(Target::NO_OWNER)
     });
     Some(Target {
         before: namespace.spec.clone(),
@@ -45,17 +46,17 @@ pub fn target(
     })
 }
 
-/// How many shards a target moves.
+/// The number of shards that a target placement moves.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct Moved {
-    /// All of them.
+    /// All moved shards.
     pub all: u32,
-    /// Those whose owner could stay.
+    /// Moved shards whose owner could have kept them.
     pub avoidable: u32,
 }
 
 impl Moved {
-    /// The share of `shards` that moves although it need not, in tenths of a percent, rounded up.
+    /// Returns the share of `shards` that moves avoidably, in tenths of a percent, rounded up.
     #[must_use]
     pub fn avoidable_permille(self, shards: u32) -> u32 {
         let permille = (u64::from(self.avoidable) * 1_000).div_ceil(u64::from(shards.max(1)));
@@ -63,7 +64,7 @@ impl Moved {
     }
 }
 
-/// Counts what a target moves, as the shards are now.
+/// Counts the shards that a target placement would move from their current owners.
 #[must_use]
 pub fn moved(mesh: &MeshState, namespace: &Namespace, target: &Target) -> Moved {
     let mut moved = Moved::default();
@@ -80,36 +81,36 @@ fn owner_stays(mesh: &MeshState, shard: &Shard) -> bool {
     shard.owner.as_ref().is_some_and(|owner| keeps(mesh, owner))
 }
 
-/// Where the target wants a shard that is at rest; none where it is there, or has to stay as it is.
+/// Returns the peer that a shard should move to now, or `None` if it is in place or cannot move.
 fn bound_for<'a>(mesh: &MeshState, shard: &Shard, target: &'a Target) -> Option<&'a PeerId> {
     wanted_at(shard, target).filter(|to| mesh.peer(to).is_some_and(|peer| standing(peer) == Standing::Takes))
 }
 
-/// Where the target wants a shard that is at rest and elsewhere, whether it can go there or not.
+/// Returns the target owner of an active shard that is not in place, even if that peer accepts no shards.
 fn wanted_at<'a>(shard: &Shard, target: &'a Target) -> Option<&'a PeerId> {
     let to = target.owner(shard.id.index)?;
     (shard.status == ShardStatus::Active && shard.owner.as_ref() != Some(to)).then_some(to)
 }
 
-/// Whether it is not known yet if a peer takes shards: it is suspected, and will be heard again or be dead.
+/// Returns true if an active peer is suspect, so that it is not yet known if it will accept shards.
 fn is_in_doubt(mesh: &MeshState, peer: &PeerId) -> bool {
     mesh.peer(peer)
         .is_some_and(|peer| (peer.status, peer.health) == (PeerStatus::Active, Health::Suspect))
 }
 
-/// What is left of the way to a target.
+/// The remaining work of a reshape.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Rest {
-    /// Shards that can begin to move: which, its epoch, where to, and why.
+    /// Moves that can begin: the shard, its epoch, the target and the cause.
     pub begin: Vec<(ShardId, u64, PeerId, Cause)>,
-    /// How many are on their way, for whatever reason.
+    /// Number of shards that are moving, for any cause.
     pub moving: u32,
-    /// How many wait to hear whether the peer that they are to go to is still there.
+    /// Number of shards whose target peer is suspect.
     pub in_doubt: u32,
 }
 
 impl Rest {
-    /// How many shards are not where they are to be.
+    /// Returns the number of shards that are not in place.
     #[must_use]
     pub fn len(&self) -> u32 {
         u32::try_from(self.begin.len())
@@ -118,15 +119,15 @@ impl Rest {
             .saturating_add(self.in_doubt)
     }
 
-    /// Whether nothing is left.
+    /// Returns true if no work remains.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 }
 
-/// Which owners still have to change. A shard that was paused or disabled meanwhile, or whose place can take no shards any
-/// more, stays where it is.
+/// Computes the remaining owner changes. A shard stays where it is if it has been paused or disabled, or if its target
+/// no longer accepts shards.
 #[must_use]
 pub fn rest(mesh: &MeshState, namespace: &Namespace, target: &Target) -> Rest {
     let mut rest = Rest::default();
@@ -142,8 +143,9 @@ pub fn rest(mesh: &MeshState, namespace: &Namespace, target: &Target) -> Rest {
     rest
 }
 
-/// Which shards are to have other copies, once their owners are settled: which, its version, and its copies from now on. Those
-/// that wait for another owner are left out: the layout would make one of their copies the owner, and take it away.
+/// Returns the replica changes to make once the owners are in place: the shard, its version, and its new replicas.
+/// Shards that wait for a new owner are skipped, because the layout would promote one of their replicas and so remove
+/// it.
 #[must_use]
 pub fn copies(mesh: &MeshState, namespace: &Namespace, loads: &Loads) -> Vec<(ShardId, u64, Vec<PeerId>)> {
     let members = ready(Members::of(mesh, namespace), loads);

@@ -1,13 +1,12 @@
-//! How far back the settings ask history to be kept.
+//! Computes how much history the retention settings keep.
 
 use crate::{MeshState, Revision, record::Settings};
 
-/// The oldest revision that `settings` ask to keep; 0 if they keep everything. `retention.history` and
-/// `retention.history_revisions` may each let go of what the other would keep. `first_since` finds the first revision at or
-/// after a mesh time.
+/// Returns the oldest revision that `settings` keep, or 0 if they keep everything. The stricter of `retention.history`
+/// and `retention.history_revisions` applies. `first_since` finds the first revision at or after a mesh time.
 ///
 /// # Errors
-/// Those of `first_since`.
+/// Returns the errors of `first_since`.
 pub fn oldest_kept<E>(
     mesh: &MeshState,
     settings: &Settings,

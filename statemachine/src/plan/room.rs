@@ -1,5 +1,4 @@
-//! How many shards move at the same time, and who has room for one more: the same for what is asked for, for what a controller
-//! plans, and for what apply lets begin.
+//! Concurrency limits for moves. Manual moves, controllers and apply all use the same limits.
 
 use std::collections::BTreeMap;
 
@@ -8,10 +7,10 @@ use crate::{
     record::{Cause, Guardrail, GuardrailRule, Shard, ShardId},
 };
 
-/// A move that could begin: which shard, its epoch, where to, and why.
+/// A move that could begin: the shard, its epoch, the target and the cause.
 pub type Begin = (ShardId, u64, PeerId, Cause);
 
-/// How many moves run: in all, by peer that they come from or go to, and by namespace.
+/// Counts of running moves: in total, by source or target peer, and by namespace.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Running {
     all: u64,
@@ -19,21 +18,21 @@ pub struct Running {
     namespaces: BTreeMap<NamespaceId, u64>,
 }
 
-/// What one limit says of a move.
+/// The usage of one concurrency limit.
 #[derive(Debug)]
-pub struct Held {
+pub struct LimitUsage {
     /// The rule.
     pub rule: &'static Rule,
-    /// Moves of what.
+    /// The counted moves, in words.
     pub what: String,
-    /// How many there are.
+    /// The current number of moves.
     pub now: u64,
-    /// How many there may be.
+    /// The maximum number of moves.
     pub limit: u64,
 }
 
 impl Running {
-    /// Those of the mesh as it is.
+    /// Counts the running moves of the mesh.
     #[must_use]
     pub fn now(mesh: &MeshState) -> Self {
         let mut running = Self::default();
@@ -45,7 +44,7 @@ impl Running {
         running
     }
 
-    /// Counts one more.
+    /// Counts one more move.
     pub fn add(&mut self, shard: &Shard, to: &PeerId) {
         self.all += 1;
         for peer in shard.owner.iter().chain([to]) {
@@ -54,10 +53,10 @@ impl Running {
         *self.namespaces.entry(shard.id.namespace.clone()).or_default() += 1;
     }
 
-    /// What every limit says of moving a shard to a peer.
+    /// Returns the usage of every limit that applies to moving a shard to a peer.
     #[must_use]
-    pub fn held_against(&self, mesh: &MeshState, shard: &Shard, to: &PeerId) -> Vec<Held> {
-        let held = |rule, what, now, limit| Held { rule, what, now, limit };
+    pub fn held_against(&self, mesh: &MeshState, shard: &Shard, to: &PeerId) -> Vec<LimitUsage> {
+        let held = |rule, what, now, limit| LimitUsage { rule, what, now, limit };
         let of_peer = |peer: &PeerId| {
             let what = format!("moves of peer {peer}");
             let limit = mesh.settings().moves_per_peer_max;
@@ -79,7 +78,7 @@ impl Running {
         found
     }
 
-    /// Whether a shard could begin to move, wherever to.
+    /// Returns true if the limits allow moving the shard, ignoring the target's limit.
     #[must_use]
     pub fn lets_go(&self, mesh: &MeshState, shard: &Shard) -> bool {
         let (now, limit) = self.of_namespace(mesh, &shard.id.namespace);
@@ -87,13 +86,13 @@ impl Running {
         self.all < mesh.settings().moves_max && now < limit && owner
     }
 
-    /// Whether a shard could begin to move to a peer.
+    /// Returns true if the limits allow moving the shard to the peer.
     #[must_use]
     pub fn admits(&self, mesh: &MeshState, shard: &Shard, to: &PeerId) -> bool {
         self.lets_go(mesh, shard) && self.has_room(mesh, to)
     }
 
-    /// Whether a peer may take part in one more move.
+    /// Returns true if a peer may take part in one more move.
     #[must_use]
     pub fn has_room(&self, mesh: &MeshState, peer: &PeerId) -> bool {
         self.of_peer(peer) < mesh.settings().moves_per_peer_max

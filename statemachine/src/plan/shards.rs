@@ -1,4 +1,4 @@
-//! Which peers hold which shards of a namespace, as the mesh is or as it would be.
+//! Computes the placement of a namespace's shards on peers, for the current state or a hypothetical one.
 
 use std::collections::BTreeSet;
 
@@ -10,17 +10,17 @@ use crate::{
     strategy::{self, Locality, Map, Member, Pinned, Rendezvous, Ring},
 };
 
-/// Who may hold shards, in order of id.
+/// The peers that may hold shards, ordered by id.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Members {
     /// Their ids.
     pub ids: Vec<PeerId>,
-    /// As strategies see them, in the same order.
+    /// The peers as input for the strategies, in the same order.
     pub members: Vec<Member>,
 }
 
 impl Members {
-    /// Those of a namespace, in order of id: who may be given shards, and who may keep what it has.
+    /// Returns a namespace's members: the peers that may receive shards or keep the ones they have.
     pub fn of(mesh: &MeshState, namespace: &Namespace) -> Self {
         Self::under(mesh, namespace, &namespace.spec)
     }
@@ -34,9 +34,9 @@ impl Members {
         Self::selected(peers.into_iter(), heard)
     }
 
-    /// The same among peers that were selected already. As soon as one that the namespace selects was `heard`, those that never
-    /// were are given nothing: nobody would serve it. Where none ever was, the data plane sends no heartbeats, and all are
-    /// given some.
+    /// Builds the members from peers that are already selected. If any selected peer has sent a heartbeat (`heard`),
+    /// peers that never have get no shards, because those shards would not be served. If none has, the data plane sends
+    /// no heartbeats, and all peers get shards.
     pub fn selected<'a>(peers: impl Iterator<Item = &'a Peer>, heard: bool) -> Self {
         let mut found = Self::default();
         for peer in peers {
@@ -57,13 +57,13 @@ impl Members {
         found
     }
 
-    /// The same, where these keep what they have and are given nothing more.
+    /// Marks `peers` as accepting no new shards. They keep what they have.
     #[must_use]
     pub fn keeping(self, peers: &BTreeSet<&PeerId>) -> Self {
         self.taking_only(|id| !peers.contains(id))
     }
 
-    /// Marks the members that fail `takes` as taking nothing. They keep what they have.
+    /// Marks the members that fail `takes` as accepting no new shards. They keep what they have.
     #[must_use]
     pub fn taking_only(mut self, takes: impl Fn(&PeerId) -> bool) -> Self {
         for (id, member) in self.ids.iter().zip(&mut self.members) {
@@ -72,7 +72,7 @@ impl Members {
         self
     }
 
-    /// The same, where these are given shards although nobody has heard them yet: they are still to come.
+    /// Marks `peers` as accepting shards, although they have not started and have sent no heartbeat.
     #[must_use]
     pub fn with_newcomers(mut self, peers: &BTreeSet<&PeerId>) -> Self {
         for (id, member) in self.ids.iter().zip(&mut self.members) {
@@ -95,14 +95,14 @@ impl Members {
             .count()
     }
 
-    /// Where a peer stands in the list.
+    /// Returns a peer's index in the list.
     #[must_use]
     pub fn index(&self, peer: &PeerId) -> Option<usize> {
         self.ids.binary_search(peer).ok()
     }
 }
 
-/// Peers whose turn in a drain of several comes later: what they are given now would have to move twice.
+/// Returns the peers that are queued in a multi-peer drain. Shards placed on them now would have to move twice.
 #[must_use]
 pub fn about_to_drain(mesh: &MeshState) -> BTreeSet<&PeerId> {
     let selections = mesh.running().filter_map(drain_peers::selection);
@@ -112,30 +112,31 @@ pub fn about_to_drain(mesh: &MeshState) -> BTreeSet<&PeerId> {
     waiting.map(|selected| &selected.peer).collect()
 }
 
-/// What a peer is to shards.
+/// A peer's eligibility for shards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Standing {
-    /// Given shards.
+    /// The peer accepts new shards.
     Takes,
-    /// Keeps what it has.
+    /// The peer keeps its shards, but accepts no new ones.
     Keeps,
-    /// Its shards go elsewhere.
+    /// The peer's shards must move elsewhere.
     Loses,
 }
 
-/// What a peer is to shards, by what is intended for it and what is observed of it.
+/// Derives a peer's eligibility from its status and its health.
 #[must_use]
 pub fn standing(peer: &Peer) -> Standing {
     match (peer.status, peer.health) {
         (PeerStatus::Draining | PeerStatus::Drained, _) | (_, Health::Dead) => Standing::Loses,
         (PeerStatus::Cordoned, _) | (_, Health::Suspect) => Standing::Keeps,
         (PeerStatus::Active, _) if peer.is_starting() => Standing::Keeps,
-        // A peer that was never heard of takes shards as well, by hand and where no other was: see `Members::selected`.
+        // A peer that never sent a heartbeat accepts shards too: by manual move, or if no peer sends any. See
+        // `Members::selected`.
         (PeerStatus::Active, Health::Unknown | Health::Alive) => Standing::Takes,
     }
 }
 
-/// Whether what a peer holds can stay there.
+/// Returns true if a peer may keep its shards.
 #[must_use]
 pub fn keeps(mesh: &MeshState, peer: &PeerId) -> bool {
     mesh.peer(peer).is_some_and(|peer| standing(peer) != Standing::Loses)
@@ -152,7 +153,7 @@ pub(crate) fn is_first_placement(mesh: &MeshState, shard: &Shard, to: &PeerId) -
     shard.owner.is_none() && mesh.peer(to).is_some_and(|peer| peer.joined.is_some())
 }
 
-/// Whether a peer was ever heard.
+/// Returns true if a peer has ever sent a heartbeat.
 #[must_use]
 pub fn is_heard(peer: &Peer) -> bool {
     match peer.health {
@@ -161,9 +162,9 @@ pub fn is_heard(peer: &Peer) -> bool {
     }
 }
 
-/// Whether another peer is given a namespace's shards now, and not only to keep what it has: see [`Members::selected`].
+/// Returns true if a peer other than `but` currently accepts new shards of the namespace: see [`Members::selected`].
 #[must_use]
-pub fn somebody_takes(mesh: &MeshState, namespace: &NamespaceId, but: &PeerId, leaving: &BTreeSet<&PeerId>) -> bool {
+pub fn has_eligible_target(mesh: &MeshState, namespace: &NamespaceId, but: &PeerId, leaving: &BTreeSet<&PeerId>) -> bool {
     let Some(holders) = Holders::of(mesh, namespace) else {
         return false;
     };
@@ -182,12 +183,12 @@ pub fn somebody_takes(mesh: &MeshState, namespace: &NamespaceId, but: &PeerId, l
     unheard_take && !heard
 }
 
-/// A namespace's shards, placed.
+/// The placement of a namespace's shards.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Layout {
-    /// Who they are placed on.
+    /// The peers that the shards are placed on.
     pub members: Members,
-    /// By index of member.
+    /// The assignment, by member index.
     pub map: Map,
 }
 
@@ -214,9 +215,9 @@ impl Layout {
         assign(wanted, namespace, spec, members, &before)
     }
 
-    /// Who holds a shard beside its owner from now on, where `keeps` says who can keep what they hold. A shard that moves is left
-    /// alone. One that is held gives up only the copies that cannot stay: where its owner is lost, the layout has made one of
-    /// the others the owner, and the shard cannot go there yet.
+    /// Returns a shard's new replicas. `keeps` returns true for peers that may keep their shards. A moving shard is
+    /// unchanged. A paused or disabled shard replaces only the replicas that cannot stay. If its owner is lost, the
+    /// layout has promoted a replica, but the shard cannot move there yet.
     #[must_use]
     pub fn copies(&self, shard: &Shard, replicas: u32, keeps: impl Fn(&PeerId) -> bool) -> Vec<PeerId> {
         let placed = self.replicas(shard.id.index as usize);
@@ -236,14 +237,14 @@ impl Layout {
         }
     }
 
-    /// Who owns a shard.
+    /// Returns a shard's owner.
     #[must_use]
     pub fn owner(&self, shard: usize) -> Option<&PeerId> {
         let owner = self.map.owners.get(shard).copied().flatten()?;
         self.members.ids.get(owner)
     }
 
-    /// Who holds a shard beside its owner.
+    /// Returns a shard's replicas, excluding the owner.
     pub fn replicas(&self, shard: usize) -> impl Iterator<Item = &PeerId> {
         let width = self
             .map
@@ -263,16 +264,17 @@ impl Layout {
     }
 }
 
-/// What a layout is for.
+/// The goal of a layout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
-    /// Loads within their bounds.
+    /// Bring all loads within their bounds.
     Balance,
-    /// A place for what has none; owners that can stay do.
+    /// Place only what needs a new peer. Owners that can stay are kept.
     Repair,
 }
 
-/// Places a namespace's shards on members, from where they are now. One that moves, is paused or is disabled stays as it is.
+/// Places a namespace's shards on members, starting from their current placement. Moving, paused and disabled shards
+/// stay in place.
 #[must_use]
 pub fn layout(
     mesh: &MeshState,
@@ -284,7 +286,7 @@ pub fn layout(
     layout_while(&|| true, mesh, namespace, spec, members, purpose).unwrap_or_default()
 }
 
-/// The same for as long as it is `wanted`; none where it was broken off.
+/// Places shards like [`layout`], but stops and returns `None` if `wanted` turns false.
 #[must_use]
 pub fn layout_while(
     wanted: &dyn Fn() -> bool,
@@ -324,7 +326,7 @@ fn assign(
     map.map(|map| Layout { members, map })
 }
 
-/// Where a namespace's shards are, or are on their way to, by index of member.
+/// Returns the current placement by member index. A moving shard counts for its target.
 fn before(mesh: &MeshState, namespace: &NamespaceId, spec: &NamespaceSpec, members: &Members, purpose: Purpose) -> Map {
     let (shards, replicas) = (spec.shards as usize, spec.replicas as usize);
     let mut map = Map {

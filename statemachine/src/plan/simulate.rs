@@ -1,4 +1,5 @@
-//! What a change of the peers, or of a namespace, would move: computed as the change itself would be, and nothing of it done.
+//! Simulates the moves that a change of peers or of a namespace would cause. It uses the same planners as the real
+//! change, and commits nothing.
 
 use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
@@ -17,27 +18,27 @@ use crate::{
     },
 };
 
-/// A peer as it would be.
+/// A hypothetical peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Node {
-    /// Its id: that of a peer that is there, or another.
+    /// The id of an existing or a new peer.
     pub id: PeerId,
-    /// Its weight; that of the peer that is there, or the usual one, where absent.
+    /// Its weight. `None` keeps an existing peer's weight, and gives a new peer the default.
     pub weight: Option<u32>,
-    /// Its region, likewise.
+    /// Its region. `None` keeps an existing peer's region.
     pub region: Option<String>,
-    /// Its zone, likewise.
+    /// Its zone. `None` keeps an existing peer's zone.
     pub zone: Option<String>,
 }
 
-/// What would be otherwise.
+/// A hypothetical change.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Scenario {
-    /// Peers that come, or are described anew.
+    /// Peers to add or modify.
     pub nodes: Vec<Node>,
-    /// Peers that go.
+    /// Peers to remove.
     pub without: Vec<PeerId>,
-    /// Zones all of whose peers go.
+    /// Zones whose peers are all removed.
     pub without_zones: Vec<String>,
     /// Another strategy.
     pub strategy: Option<StrategyKind>,
@@ -45,13 +46,13 @@ pub struct Scenario {
     pub replicas: Option<u32>,
     /// Another preferred region.
     pub region: Option<String>,
-    /// Other peers that may hold shards, by their labels.
+    /// Another label selector for the peers that may hold shards.
     pub peers: Option<String>,
 }
 
 impl Scenario {
-    /// What the moves are for. Where peers only go, what they had is placed elsewhere, as a drain or a death does it; all
-    /// else is balanced, as reshaping does it.
+    /// Returns the layout's goal. If the scenario only removes peers, it repairs, as after a drain or a death.
+    /// Otherwise it balances, as a reshape does.
     fn purpose(&self) -> Purpose {
         let Self {
             nodes,
@@ -71,53 +72,53 @@ impl Scenario {
     }
 }
 
-/// One shard that would have another owner.
+/// A shard that would change its owner.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Moved {
-    /// Its number.
+    /// Its index.
     pub shard: u32,
-    /// Who owns it.
+    /// The current owner.
     pub from: Option<PeerId>,
-    /// Who would.
+    /// The new owner.
     pub to: Option<PeerId>,
-    /// Its owner would be gone, or cannot keep it: it has to move.
+    /// True if the shard must move, because its owner would be removed or cannot keep it.
     pub unavoidable: bool,
 }
 
-/// What one peer holds.
+/// The shard counts of one peer.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct Load {
     /// Shards that it owns.
     pub owned: u64,
-    /// Shards that it holds beside their owner.
+    /// Shards of which it holds a replica.
     pub copies: u64,
 }
 
-/// What would come of a scenario.
+/// The result of a scenario for one namespace.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Simulation {
-    /// Shards that would have another owner, in order.
+    /// Shards that would change their owner, ordered by index.
     pub moved: Vec<Moved>,
-    /// Copies that would be made where there is none.
+    /// Number of new copies that would be created.
     pub copied: u64,
-    /// What each peer holds, and what it would hold.
+    /// Each peer's shard counts before and after the change.
     pub loads: BTreeMap<PeerId, (Load, Load)>,
     /// Shards of the namespace.
     pub shards: u32,
-    /// Shards that nobody could own.
+    /// Number of shards that would have no owner.
     pub unowned: u64,
-    /// Shards that are paused or disabled on a peer that goes: the change waits for them.
+    /// Number of paused or disabled shards on removed peers. The change would wait for them.
     pub held: u64,
 }
 
 impl Simulation {
-    /// How many shards have to move whatever is done.
+    /// Returns the number of unavoidable moves.
     #[must_use]
     pub fn unavoidable(&self) -> u64 {
         self.moved.iter().filter(|moved| moved.unavoidable).count() as u64
     }
 
-    /// How many shards would move beyond those, in tenths of a percent of all, rounded up.
+    /// Returns the share of shards that would move avoidably, in tenths of a percent, rounded up.
     #[must_use]
     pub fn avoidable_permille(&self) -> u64 {
         let avoidable = self.moved.len() as u64 - self.unavoidable();
@@ -125,20 +126,20 @@ impl Simulation {
     }
 }
 
-/// A scenario with the peers as they would be, which are the same for every namespace.
+/// A scenario with its resulting peers, which all namespaces share.
 #[derive(Debug)]
 pub struct Stage<'a> {
     scenario: &'a Scenario,
     peers: BTreeMap<PeerId, Peer>,
-    /// The peers' loads after the namespaces that were played so far.
+    /// The peers' loads after the namespaces simulated so far.
     projection: Projection<'a>,
 }
 
 impl<'a> Stage<'a> {
-    /// Sets the scenario.
+    /// Prepares the scenario.
     ///
     /// # Errors
-    /// [`Rejection::InvalidArgument`] for a peer that is named twice or is not there, and a weight of 0.
+    /// [`Rejection::InvalidArgument`] if a peer is named twice, does not exist, or has a weight of 0.
     pub fn new(mesh: &MeshState, scenario: &'a Scenario, loads: &'a Loads) -> Result<Self, Rejection> {
         let peers = peers(mesh, scenario)?;
         Ok(Self {
@@ -148,10 +149,10 @@ impl<'a> Stage<'a> {
         })
     }
 
-    /// Plays it on a namespace, for as long as it is `wanted`; none where it was broken off.
+    /// Simulates the scenario for a namespace. Returns `None` if `wanted` turns false during the computation.
     ///
     /// # Errors
-    /// [`Rejection::InvalidArgument`] for what the namespace's own form does not allow.
+    /// [`Rejection::InvalidArgument`] if the resulting namespace spec is invalid.
     pub fn play(
         &mut self,
         mesh: &MeshState,
@@ -168,11 +169,11 @@ impl<'a> Stage<'a> {
         };
         spec.check(mesh.feature_level())?;
         let holders = Holders::new(mesh, namespace, &spec);
-        // Those that go count as well: a drain leaves them registered.
+        // Removed peers count too, because a drain leaves them registered.
         let heard = mesh
             .peers_after(None)
             .any(|peer| is_heard(peer) && holders.include(peer));
-        // Nobody knows what labels a peer that is not there yet will have: it is meant to be selected, and to be heard.
+        // The labels of a new peer are unknown. Assume that it will be selected and will send heartbeats.
         let nodes = scenario.nodes.iter().map(|node| &node.id);
         let newcomers: BTreeSet<&PeerId> = nodes.filter(|id| mesh.peer(id).is_none()).collect();
         let selected = |peer: &&Peer| holders.include(peer) || newcomers.contains(&peer.id);
@@ -190,7 +191,7 @@ impl<'a> Stage<'a> {
     }
 }
 
-/// The peers as they would be, by id.
+/// Returns the peers after the scenario, by id.
 fn peers(mesh: &MeshState, scenario: &Scenario) -> Result<BTreeMap<PeerId, Peer>, Rejection> {
     let mut peers: BTreeMap<PeerId, Peer> = mesh
         .peers_after(None)
@@ -219,7 +220,7 @@ fn peers(mesh: &MeshState, scenario: &Scenario) -> Result<BTreeMap<PeerId, Peer>
         }
         peer.spec.check()?;
     }
-    // Before anybody goes: a zone may be named beside all of its peers.
+    // Check zones before removing peers: a scenario may name a zone and all of its peers.
     let mut zones = scenario.without_zones.iter();
     let unknown = zones.find(|zone| !peers.values().any(|peer| peer.spec.zone == **zone));
     for id in &scenario.without {
@@ -282,7 +283,7 @@ fn compare(
         let index = shard.id.index;
         let at = index as usize;
         let keeps = |peer: &PeerId| peers.get(peer).is_some_and(|peer| standing(peer) != Standing::Loses);
-        // What moves, is paused or is disabled stays with its owner.
+        // Moving, paused and disabled shards stay with their owner.
         let stays = shard.status != ShardStatus::Active;
         let owner = if stays { shard.owner.as_ref() } else { after.owner(at) };
         let replicas = after.copies(shard, spec.replicas, keeps);
@@ -325,15 +326,15 @@ fn compare(
 /// Difference of one shard between two states.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Changed {
-    /// Its number.
+    /// Its index.
     pub shard: u32,
-    /// Who owned it, and the epoch; none where there was no such shard.
+    /// The owner and epoch before, or `None` if the shard did not exist.
     pub before: Option<(Option<PeerId>, u64)>,
-    /// Who owns it, and the epoch; none where there is no such shard any more.
+    /// The owner and epoch after, or `None` if the shard was deleted.
     pub after: Option<(Option<PeerId>, u64)>,
 }
 
-/// What differs between the shards of a namespace in two states: owner or epoch.
+/// Returns the shards of a namespace whose owner or epoch differs between two states.
 #[must_use]
 pub fn diff(before: &MeshState, after: &MeshState, id: &NamespaceId) -> Vec<Changed> {
     let owners = |mesh: &MeshState| -> BTreeMap<u32, (Option<PeerId>, u64)> {

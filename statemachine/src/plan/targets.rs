@@ -15,7 +15,7 @@ use crate::{
 /// A peer's readiness for more shards, by its latest report. The best comes first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Readiness {
-    /// Nothing in its report speaks against it.
+    /// Its report shows no problem.
     Ready,
     /// Its load is unknown, because its figures are implausible. Ready peers go first.
     Doubtful,
@@ -26,7 +26,7 @@ pub enum Readiness {
 }
 
 impl Readiness {
-    /// Returns a peer's readiness. Its status and health are a matter of [`Members`].
+    /// Returns a peer's readiness. [`Members`] handles its status and health.
     #[must_use]
     pub fn of(loads: &Loads, peer: &PeerId) -> Self {
         let peer = loads.peer(peer);

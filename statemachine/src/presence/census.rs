@@ -1,4 +1,4 @@
-//! How the replicated state has the peers, which every node can say.
+//! Peer health according to the replicated state, which every node can compute.
 
 use super::replaced::replaced;
 use crate::{
@@ -6,15 +6,15 @@ use crate::{
     record::{Health, Peer, PeerStatus},
 };
 
-/// How a peer is seen by the replicated state.
+/// A peer's health in the replicated state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Known {
-    /// As what.
+    /// Its health.
     pub health: Health,
-    /// Since when, in mesh time.
+    /// Mesh time of its last health transition.
     pub since_ms: u64,
-    /// Whether it is being emptied or is empty. Whoever drains a peer may switch it off: that it is silent then is no sign of
-    /// a broken network, and nothing is spared by keeping for it what it owns.
+    /// True if the peer is draining or drained. An operator may switch such a peer off, so its silence does not
+    /// indicate a network failure. Its shards must move anyway.
     pub going: bool,
     /// The revision at which the current process joined; none for a registered peer.
     pub joined: Option<Revision>,
@@ -23,7 +23,7 @@ pub struct Known {
 }
 
 impl Known {
-    /// As the peer's record says.
+    /// Reads the state from the peer's record.
     #[must_use]
     pub fn of(peer: &Peer) -> Self {
         Self {
@@ -49,45 +49,47 @@ impl Known {
     }
 }
 
-/// The alarm of [`MassSilence`]. It is about no node, and nobody raises it: it is up for as long as it is so.
+/// The name of the alarm for [`MassSilence`]. It belongs to no node and is not stored: it is active while the condition
+/// holds.
 pub const MASS_SILENCE: &str = "MASS_SILENCE";
 
-/// Too many peers are silent at once: more likely than not it is the network, or this leader.
+/// Too many peers are silent at once. The network or this leader is the likelier cause.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MassSilence {
-    /// How many are silent, or were until a moment ago where some of the others would be declared dead otherwise.
+    /// Number of silent peers. It includes peers that have just returned, if others would otherwise be declared dead.
     pub silent: u64,
-    /// Of how many that were there. Peers on their way out are in neither number.
+    /// Number of alive and suspect peers. Neither number includes draining or leaving peers.
     pub of: u64,
 }
 
 impl MassSilence {
-    /// Whether it is one that so many of those that were there are silent. One alone never is.
+    /// Detects mass silence from the counts. A single silent peer is never mass silence.
     pub(super) fn found(silent: u64, of: u64, percent_max: u64) -> Option<Self> {
         let too_many = silent > 1 && silent.saturating_mul(100) > of.saturating_mul(percent_max);
         too_many.then_some(Self { silent, of })
     }
 }
 
-/// How the replicated state has the peers: the same on every node, and a moment behind what the leader hears.
+/// Peer counts by replicated health. They are equal on every node, and lag slightly behind the leader's heartbeats.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct Census {
-    /// Never heard of.
+    /// Peers that have never sent a heartbeat.
     pub unknown: u64,
-    /// Heard of in time.
+    /// Peers with timely heartbeats.
     pub alive: u64,
-    /// Late.
+    /// Peers whose heartbeats are overdue.
     pub suspect: u64,
-    /// Given up.
+    /// Peers that were declared dead.
     pub dead: u64,
-    /// Shards whose owner is suspect or dead, or was never heard of while others were: it may be that nobody serves them.
+    /// Shards that may be unserved. Their owner is suspect or dead, or has never sent a heartbeat although other peers
+    /// have.
     pub shards_of_silent: u64,
-    /// What the leader finds by those numbers; see [`Census::heard`].
+    /// Mass silence according to these counts; see [`Census::heard`].
     pub mass_silence: Option<MassSilence>,
 }
 
 impl Census {
-    /// Counts. Walks all peers, and the shards of those that are silent.
+    /// Computes the counts. It iterates over all peers, and counts the shards of silent ones.
     #[must_use]
     pub fn of(mesh: &MeshState) -> Self {
         let mut census = Self::default();
@@ -109,7 +111,7 @@ impl Census {
             }
         }
         census.mass_silence = MassSilence::found(silent, there, mesh.settings().presence_silent_percent_max);
-        // Where no peer speaks at all, they need not: then silence says nothing.
+        // If no peer sends heartbeats, the data plane does not use them, and silence means nothing.
         let speak = census.alive + census.suspect + census.dead > 0;
         let is_silent = |health| match health {
             Health::Alive => false,
@@ -121,8 +123,9 @@ impl Census {
         census
     }
 
-    /// As this node says it. The leader goes by what it hears: it alone knows who said that it leaves, and counts those no
-    /// longer. What the state tells the others is the same a moment later, but for those.
+    /// Returns the census that this node reports. The leader uses its own mass-silence finding, because only it knows
+    /// which peers reported that they are leaving. Except for those peers, followers reach the same result a moment
+    /// later.
     #[must_use]
     pub fn heard(self, leads: bool, mass_silence: Option<MassSilence>) -> Self {
         match leads {

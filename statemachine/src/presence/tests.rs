@@ -2,11 +2,11 @@
 
 use super::*;
 
-/// A fleet, its leader, and what is replicated.
+/// A simulated fleet, with its leader's table and the replicated health.
 struct Fleet {
     table: Table,
     known: BTreeMap<PeerId, Known>,
-    /// Until when each may serve, by its own clock.
+    /// Each peer's lease expiry, by its own clock.
     leases: BTreeMap<PeerId, u64>,
     now_ms: u64,
     mass: bool,
@@ -31,12 +31,12 @@ impl Fleet {
         }
     }
 
-    /// A second in which these peers are heard.
+    /// Simulates one second in which the selected peers send heartbeats.
     fn second(&mut self, speaks: impl Fn(usize) -> bool) {
         self.second_of(|at| speaks(at).then(Report::default));
     }
 
-    /// A second in which peers are heard with what they say.
+    /// Simulates one second in which peers send the given reports.
     fn second_of(&mut self, says: impl Fn(usize) -> Option<Report>) {
         self.now_ms += 1_000;
         let ids: Vec<PeerId> = self.known.keys().cloned().collect();
@@ -71,7 +71,7 @@ impl Fleet {
         self.known.values().filter(|known| known.health == health).count()
     }
 
-    /// These peers are drained.
+    /// Marks the selected peers as drained.
     fn drain(&mut self, drained: impl Fn(usize) -> bool) {
         for (at, known) in self.known.values_mut().enumerate() {
             known.going |= drained(at);
@@ -100,20 +100,20 @@ fn a_silent_peer_is_suspected_then_dead_then_alive_again() {
     assert_eq!(
         fleet.count(Health::Dead),
         1,
-        "one heartbeat is not yet a peer that is back"
+        "one heartbeat does not revive a dead peer"
     );
     fleet.seconds(2, |_| true);
     assert_eq!(fleet.count(Health::Alive), 10);
 }
 
 #[test]
-fn nobody_dies_of_a_mass_silence() {
+fn no_peer_is_declared_dead_during_mass_silence() {
     let mut fleet = Fleet::new(10);
     fleet.seconds(3, |_| true);
     fleet.seconds(120, |peer| peer < 6);
     assert!(fleet.mass);
     assert_eq!((fleet.count(Health::Suspect), fleet.count(Health::Dead)), (4, 0));
-    // It was the network: it is back for all but one. That one has as long to be heard as it took to miss it, and is dead then.
+    // The network recovers for all peers but one. That peer gets one more suspicion timeout, and is then declared dead.
     fleet.seconds(3, |peer| peer != 9);
     assert!(fleet.mass);
     assert_eq!((fleet.count(Health::Alive), fleet.count(Health::Suspect)), (9, 1));
@@ -123,13 +123,13 @@ fn nobody_dies_of_a_mass_silence() {
 }
 
 #[test]
-fn who_comes_back_last_from_a_mass_silence_is_not_declared_dead() {
+fn last_peers_to_return_from_mass_silence_are_not_declared_dead() {
     let mut fleet = Fleet::new(100);
     fleet.seconds(3, |_| true);
     for round in 0..2 {
         fleet.seconds(30, |peer| peer < 55);
         assert!(fleet.mass);
-        // They come back in the course of some seconds, and not all under the leader that saw them go.
+        // The peers return over several seconds, and some of them under a new leader.
         for second in 0..6 {
             fleet.seconds(1, |peer| peer < 55 + second * 8);
             if round == 1 && second == 3 {
@@ -144,7 +144,7 @@ fn who_comes_back_last_from_a_mass_silence_is_not_declared_dead() {
 }
 
 #[test]
-fn a_fleet_that_begins_is_no_mass_silence() {
+fn fleet_startup_is_not_mass_silence() {
     let mut fleet = Fleet::new(10);
     for _ in 0..4 {
         fleet.second(|_| true);
@@ -155,12 +155,12 @@ fn a_fleet_that_begins_is_no_mass_silence() {
 }
 
 #[test]
-fn where_the_history_was_cut_off_leases_wait_for_those_that_it_does_not_know_of() {
+fn no_lease_is_granted_after_a_fork_until_unknown_leases_expire() {
     let mut fleet = Fleet::new(3);
     fleet.seconds(3, |_| true);
     fleet.seconds(6, |peer| peer != 2);
     assert_eq!((fleet.count(Health::Alive), fleet.count(Health::Suspect)), (2, 1));
-    // A leader of what is left, long after: it has the peers as they were at the cut.
+    // Much later, a leader of the forked history takes over. It has the peers' health from the time of the fork.
     fleet.now_ms += 3_600_000;
     fleet.elect();
     let (terms, forked_ms) = (Terms::default(), fleet.now_ms);
@@ -177,7 +177,7 @@ fn where_the_history_was_cut_off_leases_wait_for_those_that_it_does_not_know_of(
 }
 
 #[test]
-fn a_drained_zone_that_is_switched_off_keeps_nobody_elsewhere_alive() {
+fn switching_off_a_drained_zone_is_not_mass_silence() {
     let mut fleet = Fleet::new(99);
     fleet.seconds(3, |_| true);
     let in_zone = |peer| peer < 33;
@@ -189,14 +189,14 @@ fn a_drained_zone_that_is_switched_off_keeps_nobody_elsewhere_alive() {
     fleet.seconds(30, |peer| !in_zone(peer) && peer != 50);
     assert!(!fleet.mass);
     assert_eq!((fleet.count(Health::Alive), fleet.count(Health::Dead)), (65, 34));
-    // The network breaks for half of the others.
+    // The network fails for half of the others.
     fleet.seconds(30, |peer| peer > 66);
     assert!(fleet.mass);
     assert_eq!((fleet.count(Health::Suspect), fleet.count(Health::Dead)), (33, 34));
 }
 
 #[test]
-fn those_who_said_that_they_leave_are_no_mass_silence() {
+fn leaving_peers_do_not_count_towards_mass_silence() {
     let mut fleet = Fleet::new(10);
     fleet.seconds(3, |_| true);
     let leaving = |peer: usize| Report {
@@ -210,7 +210,7 @@ fn those_who_said_that_they_leave_are_no_mass_silence() {
     fleet.seconds(30, |peer| peer > 5);
     assert!(!fleet.mass);
     assert_eq!((fleet.count(Health::Alive), fleet.count(Health::Dead)), (4, 6));
-    // They are back, and count again.
+    // The peers return, and count again.
     fleet.seconds(3, |_| true);
     fleet.seconds(30, |peer| peer > 5);
     assert!(fleet.mass);
@@ -223,14 +223,15 @@ fn a_silent_peer_that_is_drained_is_declared_dead_even_in_a_mass_silence() {
     fleet.seconds(3, |_| true);
     fleet.seconds(6, |peer| peer < 3);
     assert!(fleet.mass);
-    // Just suspected: its lease may still be good, and `second_of` sees to it that nobody dies before it is over.
+    // The peer was just suspected, so its lease may be valid. `second_of` asserts that no peer dies before its lease
+    // expires.
     fleet.drain(|peer| peer == 3);
     fleet.seconds(5, |peer| peer < 3);
     assert_eq!((fleet.count(Health::Suspect), fleet.count(Health::Dead)), (7, 0));
     fleet.seconds(10, |peer| peer < 3);
     assert!(fleet.mass);
     assert_eq!((fleet.count(Health::Suspect), fleet.count(Health::Dead)), (6, 1));
-    // Once few enough of those that stay are silent, the rest is believed to be dead as well.
+    // Once few enough of the remaining peers are silent, they are declared dead too.
     fleet.drain(|peer| (4..9).contains(&peer));
     fleet.seconds(1, |peer| peer < 3);
     assert!(!fleet.mass);
@@ -238,12 +239,12 @@ fn a_silent_peer_that_is_drained_is_declared_dead_even_in_a_mass_silence() {
 }
 
 #[test]
-fn elections_postpone_nothing_once_a_peer_is_suspected() {
+fn elections_do_not_postpone_the_death_of_a_suspect_peer() {
     let mut fleet = Fleet::new(10);
     fleet.seconds(3, |_| true);
     fleet.seconds(6, |peer| peer != 3);
     assert_eq!(fleet.count(Health::Suspect), 1);
-    // No leader lasts for as long as it takes to find anybody late.
+    // Every leader is replaced before its suspicion timeout passes.
     for _ in 0..5 {
         fleet.elect();
         fleet.seconds(3, |peer| peer != 3);
@@ -252,7 +253,7 @@ fn elections_postpone_nothing_once_a_peer_is_suspected() {
 }
 
 #[test]
-fn who_is_about_to_be_suspected_gets_no_lease_until_it_is_known_what_came_of_it() {
+fn peer_gets_no_lease_while_its_suspicion_is_pending() {
     let mut fleet = Fleet::new(2);
     fleet.seconds(3, |_| true);
     let id = PeerId::new("p0").unwrap();
@@ -261,17 +262,17 @@ fn who_is_about_to_be_suspected_gets_no_lease_until_it_is_known_what_came_of_it(
     let others = [(&id, alive)];
     let findings = fleet.table.judge(late, others.into_iter());
     assert_eq!(findings.seen, [(id.clone(), Health::Alive, Health::Suspect)]);
-    // It speaks again while the proposal is under way, which may still be committed with the time that it has.
+    // The peer sends a heartbeat while the proposal is in flight. The proposal may still commit with its original time.
     let beat = |fleet: &mut Fleet| fleet.table.beat(&id, alive, late + 1, Report::default());
     assert_eq!(beat(&mut fleet), 0);
     let again = fleet.table.judge(late + 2, others.into_iter());
-    assert_eq!(again.seen, findings.seen, "what was begun is gone through with");
+    assert_eq!(again.seen, findings.seen, "a pending suspicion is proposed again");
     fleet.table.settled([&id].into_iter());
     assert_eq!(beat(&mut fleet), 10_000);
 }
 
 #[test]
-fn a_peer_that_leaves_is_heard_and_gets_no_lease() {
+fn leaving_peer_heartbeat_is_recorded_without_a_lease() {
     let mut fleet = Fleet::new(1);
     fleet.seconds(3, |_| true);
     let id = PeerId::new("p0").unwrap();
@@ -289,7 +290,7 @@ fn a_peer_that_leaves_is_heard_and_gets_no_lease() {
 }
 
 #[test]
-fn a_burst_of_heartbeats_makes_nobody_steady() {
+fn heartbeat_burst_does_not_revive_a_peer() {
     let terms = Terms::default();
     let (mut table, peer) = (Table::new(terms, 0), PeerId::new("p1").unwrap());
     let known = Known {
@@ -310,7 +311,7 @@ fn a_burst_of_heartbeats_makes_nobody_steady() {
 }
 
 #[test]
-fn a_shorter_lease_shortens_none_that_was_given() {
+fn lowering_the_lease_setting_does_not_shorten_granted_leases() {
     let mut fleet = Fleet::new(10);
     fleet.seconds(3, |_| true);
     let short = Terms {
@@ -327,7 +328,7 @@ fn a_shorter_lease_shortens_none_that_was_given() {
 }
 
 #[test]
-fn a_new_leader_waits_before_it_finds_anybody_late() {
+fn new_leader_waits_a_full_timeout_before_suspecting() {
     let mut fleet = Fleet::new(10);
     fleet.seconds(3, |_| true);
     fleet.elect();

@@ -8,7 +8,7 @@ use crate::{
     record::{Health, Namespace, RebalancePolicy, Settings, Shard, definition},
 };
 
-/// The longest cooldown of a shard: 7 days.
+/// Maximum cooldown of a shard: 7 days.
 const SHARD_REST_MAX_MS: u64 = 604_800_000;
 
 /// The rules in force for one namespace.
@@ -20,7 +20,7 @@ pub struct Policy {
     pub trigger_percent: u64,
     /// The distance from its share, in percent, within which a peer is balanced.
     pub band_percent: u64,
-    /// The most of its shards that one plan moves.
+    /// Maximum number of its shards that one plan moves.
     pub plan_moves: u64,
     /// Cooldown of a shard after a move for load, in ms of mesh time.
     pub shard_rest_ms: u64,

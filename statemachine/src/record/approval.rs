@@ -1,28 +1,29 @@
-//! A request that waits, or waited, for a second person.
+//! Requests that are staged for approval.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Kind, Meta};
 use crate::{ApprovalId, Command, Conditions, Etag, Hash, Origin, Position, Stamp, staging};
 
-/// Who has to agree to a change beside whoever asks for it. What comes later asks for more.
+/// The approvers that a change needs in addition to its requester. Later variants are stricter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Approvers {
-    /// Nobody.
+    /// No approval is needed.
     None,
-    /// One other person who may operate.
+    /// One other person with the `mesh.operate` scope.
     Operator,
-    /// One other person who may administer.
+    /// One other person with the `mesh.admin` scope.
     Admin,
-    /// Two other persons who may administer.
+    /// Two other persons with the `mesh.admin` scope.
     TwoAdmins,
 }
 
 impl Approvers {
-    /// The words for them, in order.
+    /// The variants' names, in order.
     pub const WORDS: [&'static str; 4] = ["none", "operator", "admin", "two_admins"];
 
-    /// By the place among [`Self::WORDS`]. What is out of range, which no setting takes, asks for the most.
+    /// Converts an index into [`Self::WORDS`]. An out-of-range value, which no setting accepts, gives the strictest
+    /// rule.
     #[must_use]
     pub fn of(value: u64) -> Self {
         match value {
@@ -33,7 +34,7 @@ impl Approvers {
         }
     }
 
-    /// The word for it.
+    /// Returns the rule's name.
     #[must_use]
     pub const fn word(self) -> &'static str {
         match self {
@@ -44,7 +45,7 @@ impl Approvers {
         }
     }
 
-    /// In words for people: `another admin`.
+    /// Describes the approvers for messages: `another admin`.
     #[must_use]
     pub const fn said(self) -> &'static str {
         match self {
@@ -55,7 +56,7 @@ impl Approvers {
         }
     }
 
-    /// How many persons have to agree.
+    /// Returns the number of required approvers.
     #[must_use]
     pub const fn count(self) -> usize {
         match self {
@@ -65,7 +66,7 @@ impl Approvers {
         }
     }
 
-    /// What each of them has to hold.
+    /// Returns the scope that each approver needs.
     #[must_use]
     pub const fn scope(self) -> Scope {
         match self {
@@ -75,7 +76,7 @@ impl Approvers {
     }
 }
 
-/// What whoever decides may do, as the node that took the request saw it.
+/// An approver's scope, as authenticated by the node that received the request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Scope {
     /// `mesh.operate`
@@ -85,7 +86,7 @@ pub enum Scope {
 }
 
 impl Scope {
-    /// The scope as it is written.
+    /// Returns the scope's name.
     #[must_use]
     pub const fn word(self) -> &'static str {
         match self {
@@ -95,23 +96,23 @@ impl Scope {
     }
 }
 
-/// How far a request for approval is.
+/// The state of a staged request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum ApprovalState {
-    /// Waits for somebody to agree.
+    /// The request waits for approval.
     Pending,
-    /// Everybody agreed that had to, and the request was carried out in the same commit.
+    /// All required approvals were given, and the request was executed in the same commit.
     Approved,
-    /// Somebody said no, or whoever asked took it back.
+    /// An approver rejected the request, or the requester withdrew it.
     Rejected,
-    /// Nobody decided in time.
+    /// The request was not decided in time.
     Expired,
-    /// What it was asked for has changed since.
+    /// The request's effects have changed since it was staged.
     Stale,
 }
 
 impl ApprovalState {
-    /// The word for it, as in the contract.
+    /// Returns the state's name in the API contract.
     #[must_use]
     pub const fn word(self) -> &'static str {
         match self {
@@ -124,84 +125,84 @@ impl ApprovalState {
     }
 }
 
-/// What one person decided.
+/// One person's decision on a request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Decision {
-    /// Subject of who decided.
+    /// The deciding subject.
     pub actor: String,
-    /// Whether they agree.
+    /// True for an approval, false for a rejection.
     pub agrees: bool,
-    /// What they might do when they decided.
+    /// The subject's scope at the time.
     pub scope: Scope,
-    /// Why, in their words.
+    /// The reason given.
     pub reason: String,
-    /// Where it was decided.
+    /// The position of the decision.
     pub at: Position,
-    /// The leader's wall clock then, ms since 1970.
+    /// The leader's wall clock at the decision, in ms since 1970.
     pub wall_ms: u64,
 }
 
-/// A record that the request's effects depend on, and how it was.
+/// A record that the request's effects depend on, with its version at staging time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Read {
     /// The record's kind.
     pub kind: Kind,
     /// Its id.
     pub id: String,
-    /// Its ETag; absent where there was no such record.
+    /// Its ETag, or `None` if the record did not exist.
     pub etag: Option<Etag>,
 }
 
-/// A request that waits, or waited, for a second person. Holds all that it takes to carry it out, and to tell that it
-/// would still come to the same.
+/// A request that was staged for approval. It holds everything needed to execute the request, and to check that its
+/// effects are unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Approval {
     /// Unique in the mesh.
     pub id: ApprovalId,
-    /// How far it is.
+    /// Its state.
     pub state: ApprovalState,
-    /// What was asked, as in the audit trail: `peers.drain`.
+    /// The action, as in the audit trail: `peers.drain`.
     pub action: String,
-    /// Kind and id of the record that it is about: `peer/p1`.
+    /// Kind and id of the target record: `peer/p1`.
     pub target: String,
-    /// What was asked, whole.
+    /// The staged command.
     pub command: Command,
-    /// What had to hold.
+    /// The command's preconditions.
     pub conditions: Conditions,
-    /// Who asked, and why.
+    /// The requester and the reason.
     pub origin: Origin,
     /// Hash of command and conditions.
     pub request: Hash,
-    /// Where it was asked. Plans that are compared are made as if there.
+    /// The position at which it was staged. Effects are compared as computed at this position.
     pub asked: Position,
-    /// The leader's clocks when it was asked.
+    /// The leader's clocks when it was staged.
     pub asked_stamp: Stamp,
-    /// Hash of what it came to when it was asked.
+    /// Hash of its effects when it was staged.
     pub effects: Hash,
-    /// What those effects depend on.
+    /// The records that those effects depend on.
     pub reads: Vec<Read>,
-    /// Who has to agree; more than at first where the rules have become stricter since.
+    /// The required approvers. They are raised if the rules have become stricter since staging.
     pub approvers: Approvers,
-    /// The version of the settings that asked for it.
+    /// The version of the settings that required approval.
     pub policy_version: u64,
-    /// Who decided, in order.
+    /// The decisions, in order.
     pub decisions: Vec<Decision>,
-    /// Until when it may be approved, in ms of mesh time.
+    /// Expiry, in ms of mesh time.
     pub expires_ms: u64,
-    /// Why it ended as it did.
+    /// The reason why it ended.
     pub detail: String,
-    /// Changes of the record.
+    /// The record's version and timestamps.
     pub meta: Meta,
 }
 
 impl Approval {
-    /// Who asked.
+    /// Returns the requester's subject.
     #[must_use]
     pub fn requester(&self) -> &str {
         &self.origin.actor
     }
 
-    /// How many of those who have agreed may, by what is asked of them now.
+    /// Counts the approvals whose scope satisfies the current rule.
     #[must_use]
     pub fn agreed(&self) -> usize {
         let scope = self.approvers.scope();
@@ -209,14 +210,14 @@ impl Approval {
         self.decisions.iter().filter(counts).count()
     }
 
-    /// Returns true if it was approved, and its change, which is made outside of apply, was not made so far.
+    /// Returns true if the request is approved, but its change is made outside of apply and has not been made yet.
     #[must_use]
     pub fn waits_for_requester(&self) -> bool {
         let made = staging::carried_out(self);
         self.state == ApprovalState::Approved && self.command.handler().is_made_outside() && self.detail != made
     }
 
-    /// Whether it has to be decided in the future.
+    /// Returns true if the request is pending.
     #[must_use]
     pub fn is_pending(&self) -> bool {
         self.state == ApprovalState::Pending

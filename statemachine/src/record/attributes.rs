@@ -1,4 +1,4 @@
-//! Labels and metadata: a few words with a value each.
+//! Labels and metadata: small maps of strings.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -11,39 +11,39 @@ use super::ATTRIBUTES_MAX;
 
 /// Labels or metadata, in order of key.
 ///
-/// There are some of them with each of ten thousand peers, in memory all the time. A node of a `BTreeMap` takes 640 bytes
-/// also for a single pair; here a pair takes 32 bytes and its text. Encoded as a map, as it always was.
+/// Each of ten thousand peers keeps some in memory. A `BTreeMap` node takes 640 bytes even for a single pair, while a
+/// pair here takes 32 bytes plus its text. It is encoded as a map.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Attributes {
     pairs: Vec<(Box<str>, Box<str>)>,
 }
 
 impl Attributes {
-    /// None.
+    /// Creates an empty map.
     #[must_use]
     pub const fn new() -> Self {
         Self { pairs: Vec::new() }
     }
 
-    /// How many there are.
+    /// Returns the number of pairs.
     #[must_use]
     pub fn len(&self) -> usize {
         self.pairs.len()
     }
 
-    /// Whether there is none.
+    /// Returns true if there are no pairs.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.pairs.is_empty()
     }
 
-    /// The value of a key.
+    /// Returns the value of a key.
     #[must_use]
     pub fn get(&self, key: &str) -> Option<&str> {
         self.find(key).ok().map(|at| &*self.pairs[at].1)
     }
 
-    /// Whether there is such a key.
+    /// Returns true if the key exists.
     #[must_use]
     pub fn contains_key(&self, key: &str) -> bool {
         self.find(key).is_ok()
@@ -55,26 +55,26 @@ impl Attributes {
         match self.find(&key) {
             Ok(at) => self.pairs[at].1 = value,
             Err(at) => {
-                // Room for no more than there is: most never get another.
+                // Reserve no spare capacity: most maps never grow again.
                 self.pairs.reserve_exact(1);
                 self.pairs.insert(at, (key, value));
             }
         }
     }
 
-    /// Removes a key, if it is there.
+    /// Removes a key, if it exists.
     pub fn remove(&mut self, key: &str) {
         if let Ok(at) = self.find(key) {
             self.pairs.remove(at);
         }
     }
 
-    /// Keys and values, in order of key.
+    /// Returns the pairs, ordered by key.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (&str, &str)> {
         self.pairs.iter().map(|(key, value)| (&**key, &**value))
     }
 
-    /// The same as a map.
+    /// Copies the pairs into a `BTreeMap`.
     #[must_use]
     pub fn to_map(&self) -> BTreeMap<String, String> {
         let pairs = self.iter();
@@ -132,7 +132,7 @@ impl<'de> Deserialize<'de> for Attributes {
             }
 
             fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Attributes, A::Error> {
-                // What the bytes say of their own length is input.
+                // The encoded length is untrusted, so bound the allocation.
                 let room = map.size_hint().unwrap_or(0).min(ATTRIBUTES_MAX);
                 let mut attributes = Attributes {
                     pairs: Vec::with_capacity(room),
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn they_are_kept_and_encoded_as_a_map_is() {
+    fn attributes_behave_and_encode_like_a_btree_map() {
         for pairs in [
             &[][..],
             &[("b", "1")],

@@ -1,11 +1,11 @@
-//! A certificate that signed points of the audit chain. Kept apart from them: one node signs many.
+//! Certificates that signed audit checkpoints. They are stored separately, because one certificate signs many.
 
 use serde::{Deserialize, Serialize};
 
 use super::Meta;
 use crate::Hash;
 
-/// A certificate that signed points of the audit chain.
+/// A certificate that signed audit checkpoints.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Certificate {
     /// SHA-256 of the DER.
@@ -13,6 +13,6 @@ pub struct Certificate {
     /// X.509, DER.
     #[serde(with = "serde_bytes")]
     pub der: Vec<u8>,
-    /// Changes of the record.
+    /// The record's version and timestamps.
     pub meta: Meta,
 }

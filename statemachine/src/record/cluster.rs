@@ -1,4 +1,4 @@
-//! A cluster's descriptor: what the operators say about one region's Raft group.
+//! Cluster descriptors: the operator-managed description of one region's Raft group.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,32 +8,32 @@ use super::{
 };
 use crate::{ClusterId, Rejection, rejection::check_range};
 
-/// The most owners of a cluster, and the longest name of one, in bytes.
+/// Maximum number of owners of a cluster.
 pub const OWNERS_MAX: usize = 16;
-/// The longest name of an owner, in bytes.
+/// Maximum length of an owner's name, in bytes.
 pub const OWNER_BYTES_MAX: usize = 128;
-/// The most replication endpoints of a cluster.
+/// Maximum number of replication endpoints of a cluster.
 pub const REPLICATION_ENDPOINTS_MAX: usize = 16;
-/// The usual priority.
+/// The default priority.
 pub const PRIORITY_DEFAULT: u32 = 100;
 /// The largest priority.
 pub const PRIORITY_MAX: u32 = 1_000;
 
-/// What a cluster is meant to be.
+/// The intended role of a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum ClusterPhase {
-    /// Takes the mesh's mutations.
+    /// Accepts the mesh's mutations.
     Active,
-    /// Follows the active one.
+    /// Replicates from the active cluster.
     Passive,
-    /// Hands the active part over.
+    /// Is handing over the active role.
     Draining,
-    /// Left alone: not to be promoted.
+    /// Is under maintenance, and must not be promoted.
     Maintenance,
 }
 
 impl ClusterPhase {
-    /// The word for it.
+    /// Returns the lowercase name.
     #[must_use]
     pub const fn word(self) -> &'static str {
         match self {
@@ -45,37 +45,38 @@ impl ClusterPhase {
     }
 }
 
-/// How an emergency promotion makes sure that the old active cluster takes no more mutations.
+/// The method by which an emergency promotion ensures that the old active cluster accepts no more mutations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Fencing {
-    /// An operator says so.
+    /// An operator confirms that it has stopped.
     Manual,
-    /// The active cluster acknowledges only while it holds a lease, and a promotion waits the lease out.
+    /// The active cluster acknowledges writes only while it holds a lease, and a promotion waits for the lease to
+    /// expire.
     Lease,
 }
 
-/// What an operator says about a cluster.
+/// The operator-managed fields of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterSpec {
-    /// May be empty.
+    /// The cluster's region; may be empty.
     pub region: String,
-    /// Which passive cluster to promote first: the lowest number, 0 to [`PRIORITY_MAX`].
+    /// Promotion priority, 0 to [`PRIORITY_MAX`]. The passive cluster with the lowest number is promoted first.
     pub priority: u32,
-    /// How an emergency promotion is fenced.
+    /// The fencing method for emergency promotions.
     pub fencing: Fencing,
-    /// `host:port` where other clusters reach it for replication.
+    /// The `host:port` addresses that other clusters use for replication.
     pub replication_endpoints: Vec<String>,
-    /// Who answers for it; at least one.
+    /// The people or teams responsible for the cluster; at least one.
     pub owners: Vec<String>,
-    /// Free attributes.
+    /// Free-form attributes.
     pub annotations: Attributes,
 }
 
 impl ClusterSpec {
-    /// Checks every field against its form and limit.
+    /// Validates the syntax and limits of every field.
     ///
     /// # Errors
-    /// [`Rejection::InvalidArgument`] naming the first field that is wrong, and why.
+    /// [`Rejection::InvalidArgument`] with the first invalid field and the reason.
     pub fn check(&self) -> Result<(), Rejection> {
         check_word("region", &self.region)?;
         check_range("priority", self.priority.into(), 0..=PRIORITY_MAX.into())?;
@@ -108,12 +109,12 @@ impl ClusterSpec {
 pub struct Cluster {
     /// Unique in the mesh.
     pub id: ClusterId,
-    /// What was said about it.
+    /// Its operator-managed fields.
     pub spec: ClusterSpec,
-    /// What it is meant to be.
+    /// Its intended role.
     pub state: ClusterPhase,
     /// The ticket of its last change; may be empty.
     pub ticket: String,
-    /// Changes of the record.
+    /// The record's version and timestamps.
     pub meta: Meta,
 }

@@ -1,8 +1,8 @@
-//! The mesh's settings: what operators change while it runs, and what therefore has to be the same on every node.
+//! The mesh's settings. Operators change them at runtime, and they are replicated so that all nodes agree.
 //!
-//! Every setting is one row of [`DEFINITIONS`]: name, range, default and what it is for. Only what differs from the
-//! default is stored, so a setting that is added later is there at once, with its default. One that is renamed gets a row
-//! in [`FORMER_NAMES`]; one that is stored and that this release does not know is kept ([`Settings::unknown`]).
+//! Every setting is one row of [`DEFINITIONS`], with name, range, default and description. Only non-default values are
+//! stored, so a setting added later immediately has its default. A renamed setting gets a row in [`FORMER_NAMES`].
+//! Stored settings that this release does not know are kept ([`Settings::unknown`]).
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -11,25 +11,25 @@ use serde::{Deserialize, Serialize};
 use super::{Approvers, Meta, RebalanceMode, weighted_scorer};
 use crate::{Rejection, Revision};
 
-/// What a setting is counted in.
+/// The unit of a setting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unit {
-    /// A number of things.
+    /// A count.
     Count,
     /// Milliseconds.
     Milliseconds,
-    /// Hundredths of a whole.
+    /// Percent.
     Percent,
-    /// One of a few words, by its place among [`Unit::choices`].
+    /// An [`Approvers`] rule, as an index into [`Unit::choices`].
     Approvers,
-    /// Thousandths of a whole.
+    /// Thousandths.
     Permille,
-    /// A [`RebalanceMode`], by its place among [`Unit::choices`].
+    /// A [`RebalanceMode`], as an index into [`Unit::choices`].
     Mode,
 }
 
 impl Unit {
-    /// The word for it.
+    /// Returns the lowercase name.
     #[must_use]
     pub const fn word(self) -> &'static str {
         match self {
@@ -41,7 +41,7 @@ impl Unit {
         }
     }
 
-    /// The words that a value is the place of; none where it is a number.
+    /// Returns the names of the values, by index. Empty for numeric settings.
     #[must_use]
     pub const fn choices(self) -> &'static [&'static str] {
         match self {
@@ -52,22 +52,22 @@ impl Unit {
     }
 }
 
-/// One setting that a mesh knows.
+/// The definition of a setting.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Definition {
     /// `limits.peers`
     pub name: &'static str,
-    /// What it is counted in.
+    /// Its unit.
     pub unit: Unit,
-    /// In force unless it was set.
+    /// Its default value.
     pub default: u64,
-    /// The least that may be set.
+    /// Its minimum value.
     pub min: u64,
-    /// The most that may be set.
+    /// Its maximum value.
     pub max: u64,
-    /// What it does, in one line.
+    /// A one-line description.
     pub doc: &'static str,
-    /// The feature level that it came with: below it, there is no such setting.
+    /// The feature level that introduced it. Below that level, the setting does not exist.
     pub level: u32,
 }
 
@@ -79,7 +79,7 @@ macro_rules! settings {
         #[derive(Debug, Clone, PartialEq, Eq)]
         pub struct Settings {
             $($(#[doc = $doc] pub $field: u64,)*)*
-            /// Stored by another release, and not known to this one. They have no effect but that of
+            /// Settings that another release stored and this one does not know. They affect only
             /// [`Settings::approvers`].
             pub unknown: Overrides,
             /// The weights of third-party scorers, by the full name of their setting.
@@ -106,7 +106,7 @@ macro_rules! settings {
         ];
 
         impl Settings {
-            /// What differs from the defaults, as it is stored.
+            /// Returns the non-default values, under their stored names.
             #[must_use]
             pub fn overrides(&self) -> Overrides {
                 let all = DEFINITIONS.iter().zip([$($(self.$field,)*)*]);
@@ -115,7 +115,7 @@ macro_rules! settings {
                 changed.chain(self.unknown.clone()).chain(self.extra_weights.clone()).collect()
             }
 
-            /// The value of a setting, by name.
+            /// Returns the value of a setting by name.
             #[must_use]
             pub fn get(&self, name: &str) -> Option<u64> {
                 match name {
@@ -228,17 +228,17 @@ settings! {
     }
     level 3 {
         approve_shards_disable: "approvals.shards.disable", Approvers, 0 in 0..=3,
-            "Who has to agree to taking a shard out of service.";
+            "The approvers of disabling a shard.";
         approve_namespaces_reshape: "approvals.namespaces.reshape", Approvers, 0 in 0..=3,
-            "Who has to agree to describing a namespace anew, which moves its shards.";
+            "The approvers of reshaping a namespace, which moves its shards.";
         approve_members_add: "approvals.members.add", Approvers, 0 in 0..=3,
-            "Who has to agree to a new node, by its address or by invitation.";
+            "The approvers of adding a node, by its address or by invitation.";
         approve_members_promote: "approvals.members.promote", Approvers, 0 in 0..=3,
-            "Who has to agree to letting a node vote.";
+            "The approvers of promoting a node to a voter.";
         approve_members_remove: "approvals.members.remove", Approvers, 0 in 0..=3,
-            "Who has to agree to taking a node out for good.";
+            "The approvers of removing a node permanently.";
         approve_alarms_disarm: "approvals.alarms.disarm", Approvers, 0 in 0..=3,
-            "Who has to agree to taking a node's alarm down.";
+            "The approvers of clearing a node's alarm.";
         approve_rebalance_execute: "approvals.rebalance.execute", Approvers, 0 in 0..=3,
             "The approvers of a rebalance plan, beside its requester.";
         rebalance_mode: "rebalance.mode", Mode, 1 in 0..=2,
@@ -292,11 +292,11 @@ settings! {
     }
 }
 
-/// Settings that were set: name and value.
+/// Non-default values of settings, by name.
 pub type Overrides = BTreeMap<String, u64>;
 
 impl Settings {
-    /// The settings that overrides come to.
+    /// Applies overrides to the defaults.
     #[must_use]
     pub fn of(overrides: &Overrides) -> Self {
         let mut settings = Self::default();
@@ -307,10 +307,10 @@ impl Settings {
     }
 }
 
-/// Names that settings had in earlier releases, each with the name since. People may use either.
+/// Former names of settings, each with the current name. Users may give either.
 ///
-/// A setting stays stored, and is proposed, under the name that it was released with: nodes of two releases then store and
-/// decide the same, and no value is lost. Of several former names, the oldest comes first.
+/// A setting is always stored and proposed under the name that it was first released with. Nodes of different releases
+/// then agree, and no value is lost. If a setting has several former names, the oldest comes first.
 #[cfg(not(test))]
 pub const FORMER_NAMES: &[(&str, &str)] = &[];
 /// Renamed settings for this crate's unit tests.
@@ -320,7 +320,7 @@ pub const FORMER_NAMES: &[(&str, &str)] = &[
     ("approvals.peers.remove", "approvals.peers.deregister"),
 ];
 
-/// The definition of a setting by its name or by a former one, whatever feature level it came with.
+/// Looks up a definition by current or former name, at any feature level.
 #[must_use]
 pub fn definition(name: &str) -> Option<&'static Definition> {
     let since = FORMER_NAMES.iter().find(|(former, _)| *former == name);
@@ -328,14 +328,14 @@ pub fn definition(name: &str) -> Option<&'static Definition> {
     DEFINITIONS.iter().find(|definition| definition.name == name)
 }
 
-/// The definition of a setting by the name that it is stored under, whatever feature level it came with.
+/// Looks up a definition by stored name, at any feature level.
 #[must_use]
 pub fn stored_definition(name: &str) -> Option<&'static Definition> {
     definition(name).filter(|definition| definition.stored() == name)
 }
 
 impl Definition {
-    /// The name under which the setting is stored and proposed.
+    /// Returns the name under which the setting is stored and proposed.
     #[must_use]
     pub fn stored(&self) -> &'static str {
         let former = FORMER_NAMES.iter().find(|(_, since)| *since == self.name);
@@ -355,7 +355,7 @@ impl Definition {
         if (self.min..=self.max).contains(&value) {
             return Ok(());
         }
-        // Rejections are stored: every release says the same.
+        // Rejections are stored, so this text must be identical in every release.
         let (min, max, unit) = (self.min, self.max, self.unit.word());
         let why = match self.unit.choices() {
             [] => format!("`{name}` takes {min} to {max} ({unit}), not {value}"),
@@ -368,8 +368,8 @@ impl Definition {
 impl Settings {
     /// Returns the approvers that an action needs, by its name in the audit trail; none if there is no such setting.
     ///
-    /// A stored rule that this release does not know may be about any action, so it counts for all that have a rule. That is
-    /// since feature level 3: nodes of the first release, which decide the same below, ignore it.
+    /// An unknown stored rule could apply to any action, so it counts for all actions that have a rule. This applies
+    /// from feature level 3. Below it, the rule is ignored, to match the first release.
     #[must_use]
     pub fn approvers(&self, action: &str, level: u32) -> Approvers {
         let name = [APPROVALS, action].concat();
@@ -385,30 +385,30 @@ impl Settings {
     }
 }
 
-/// What the names of settings begin with that say who has to agree to an action.
+/// The name prefix of approval rules.
 const APPROVALS: &str = "approvals.";
 
-/// The one record of settings.
+/// The singleton record of settings.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Config {
-    /// What was set.
+    /// The non-default values.
     pub overrides: Overrides,
-    /// The revision that this version goes back to, where it is a rollback.
+    /// The revision that this version restores, if it is a rollback.
     pub rollback_of: Option<Revision>,
     /// The witness, as `host:port`. Since feature level 3, in an encoding of its own: see [`super::Record`].
     #[serde(skip)]
     pub witness: Option<String>,
-    /// Changes of the record.
+    /// The record's version and timestamps.
     pub meta: Meta,
 }
 
 impl Config {
-    /// The id of the one record.
+    /// The id of the singleton record.
     pub const ID: &str = "mesh";
     /// The name of the setting [`Config::witness`].
     pub const WITNESS: &str = "replication.witness";
 
-    /// The settings in force.
+    /// Returns the settings in force.
     #[must_use]
     pub fn settings(&self) -> Arc<Settings> {
         Arc::new(Settings::of(&self.overrides))
@@ -430,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_to_agree_is_found_by_the_action() {
+    fn approval_rule_is_looked_up_by_action() {
         let settings = Settings {
             approve_config_set: 3,
             ..Settings::default()
@@ -460,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn approval_rule_of_unknown_name_is_asked_for_everywhere() {
+    fn unknown_approval_rule_applies_to_all_protected_actions() {
         let unknown = |name: &str, value| Settings::of(&Overrides::from([(name.to_owned(), value)]));
         let settings = unknown("approvals.peers.retire", 2);
         for action in ["peers.deregister", "config.set", "peers.retire"] {
@@ -480,7 +480,7 @@ mod tests {
     }
 
     #[test]
-    fn overrides_are_what_differs() {
+    fn overrides_contain_only_non_default_values() {
         assert!(Settings::default().overrides().is_empty());
         let settings = Settings {
             peers_max: 5,

@@ -1,33 +1,33 @@
-//! The mesh itself: what holds for all of it.
+//! The record of mesh-wide properties.
 
 use serde::{Deserialize, Serialize};
 
 use super::Meta;
 use crate::{Epoch, MeshId, Revision, Timeline};
 
-/// The one record of the mesh itself.
+/// The singleton record of mesh-wide properties.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mesh {
     /// The mesh's name; also the audience of its tokens.
     pub id: MeshId,
-    /// Every timeline from the first to the one being written.
+    /// All timelines, from the first to the current one.
     pub timelines: Vec<Timeline>,
     /// The oldest revision whose history is kept.
     pub floor: Revision,
-    /// The level of behaviour that every node has to follow.
+    /// The feature level that every node must support.
     pub feature_level: u32,
-    /// Changes of the record.
+    /// The record's version and timestamps.
     pub meta: Meta,
 }
 
 impl Mesh {
-    /// The timeline being written.
+    /// Returns the current timeline.
     #[must_use]
     pub fn timeline(&self) -> Option<&Timeline> {
         self.timelines.last()
     }
 
-    /// The mesh's fencing number now.
+    /// Returns the mesh's current fencing epoch.
     #[must_use]
     pub fn epoch(&self) -> Epoch {
         self.timeline().map_or(Epoch(0), |timeline| timeline.epoch)

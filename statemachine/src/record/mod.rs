@@ -65,30 +65,30 @@ use crate::{
     codec::{self, Format},
 };
 
-/// What every record carries about its own changes. Stamped by apply, never by a handler.
+/// The version and timestamps of a record. Apply sets them; handlers never do.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Meta {
     /// Counts the changes of the record, from 1.
     pub version: u64,
-    /// Where the record was made.
+    /// The position at which the record was created.
     pub created: Position,
-    /// Where it changed last.
+    /// The position of its last change.
     pub changed: Position,
-    /// The leader's wall clock when it was made, ms since 1970. For people.
+    /// The leader's wall clock at creation, in ms since 1970. For display.
     pub created_wall_ms: u64,
-    /// The leader's wall clock when it changed last, ms since 1970. For people.
+    /// The leader's wall clock at the last change, in ms since 1970. For display.
     pub changed_wall_ms: u64,
 }
 
 impl Meta {
-    /// The record's ETag.
+    /// Returns the record's ETag.
     #[must_use]
     pub fn etag(&self) -> Etag {
         Etag(self.changed)
     }
 }
 
-/// The kinds of record. The discriminant leads a record's key on disk and is never reused.
+/// The kinds of record. The discriminant is the first byte of a record's key on disk, and is never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[repr(u8)]
 pub enum Kind {
@@ -98,17 +98,17 @@ pub enum Kind {
     Peer = 2,
     /// An operation.
     Operation = 3,
-    /// A signed point of the audit chain.
+    /// A signed checkpoint of the audit chain.
     Checkpoint = 4,
     /// A cluster's descriptor.
     Cluster = 5,
     /// The settings: one record.
     Config = 6,
-    /// A certificate that signed points of the audit chain.
+    /// A certificate that signed audit checkpoints.
     Certificate = 7,
-    /// A request that waits, or waited, for a second person.
+    /// A request that was staged for approval.
     Approval = 8,
-    /// A browser that acts for somebody.
+    /// A browser session.
     Session = 9,
     /// A namespace.
     Namespace = 10,
@@ -127,7 +127,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// The word for it, as in `peer/p1`.
+    /// Returns the kind's name, as in `peer/p1`.
     #[must_use]
     pub const fn word(self) -> &'static str {
         match self {
@@ -153,7 +153,7 @@ impl Kind {
 
 /// One record of any kind.
 ///
-/// Encoded as [`Stored`], so that what a later feature level adds to a record is not in the bytes of an earlier one.
+/// It is encoded as [`Stored`], so that fields of later feature levels do not change the bytes of earlier ones.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "Stored", try_from = "Stored")]
 pub enum Record {
@@ -163,17 +163,17 @@ pub enum Record {
     Peer(Arc<Peer>),
     /// An operation.
     Operation(Arc<Operation>),
-    /// A signed point of the audit chain.
+    /// A signed checkpoint of the audit chain.
     Checkpoint(Arc<Checkpoint>),
     /// A cluster's descriptor.
     Cluster(Arc<Cluster>),
     /// The settings.
     Config(Arc<Config>),
-    /// A certificate that signed points of the audit chain.
+    /// A certificate that signed audit checkpoints.
     Certificate(Arc<Certificate>),
-    /// A request that waits, or waited, for a second person.
+    /// A request that was staged for approval.
     Approval(Arc<Approval>),
-    /// A browser that acts for somebody.
+    /// A browser session.
     Session(Arc<Session>),
     /// A namespace.
     Namespace(Arc<Namespace>),
@@ -192,7 +192,7 @@ pub enum Record {
 }
 
 impl Record {
-    /// The record's kind.
+    /// Returns the record's kind.
     #[must_use]
     pub fn kind(&self) -> Kind {
         match self {
@@ -215,7 +215,7 @@ impl Record {
         }
     }
 
-    /// The record's id within its kind.
+    /// Returns the record's id within its kind.
     #[must_use]
     pub fn id(&self) -> String {
         match self {
@@ -238,7 +238,7 @@ impl Record {
         }
     }
 
-    /// What the record carries about its own changes.
+    /// Returns the record's version and timestamps.
     #[must_use]
     pub fn meta(&self) -> &Meta {
         match self {
@@ -282,14 +282,14 @@ impl Record {
         }
     }
 
-    /// Shards say under which epoch of the mesh they were changed.
+    /// Stamps a shard with the mesh epoch of its change. Other records are unaffected.
     pub(crate) fn set_epoch(&mut self, epoch: crate::Epoch) {
         if let Self::Shard(record) = self {
             Arc::make_mut(record).mesh_epoch = epoch;
         }
     }
 
-    /// The canonical bytes at a feature level: what is stored, hashed and compared.
+    /// Returns the canonical bytes at a feature level, which are stored, hashed and compared.
     #[must_use]
     pub fn encode(&self, level: u32) -> Vec<u8> {
         codec::encode_at(level, Format::Record, self)

@@ -10,16 +10,16 @@ use crate::{
     strategy::SHARDS_MAX,
 };
 
-/// The most replicas of a shard beside its owner.
+/// Maximum number of replicas of a shard, excluding its owner.
 pub const REPLICAS_MAX: u32 = 6;
-/// The longest selector of a namespace's peers, in bytes: it is part of its record.
+/// Maximum length of a namespace's peer selector, in bytes. It is stored in the namespace's record.
 pub const SELECTOR_BYTES_MAX: usize = 512;
-/// How long one step of a move may take, in ms: a second to a day.
+/// Allowed range of a move's step timeout, in ms: one second to one day.
 pub const STEP_MS: RangeInclusive<u64> = 1_000..=86_400_000;
-/// The most moves of one namespace at a time.
+/// Maximum number of concurrent moves in one namespace.
 pub const MOVES_MAX: u32 = 10_000;
 
-/// By which preference shards are given to peers.
+/// The strategy that assigns shards to peers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum StrategyKind {
     /// Consistent hashing with virtual nodes.
@@ -31,7 +31,7 @@ pub enum StrategyKind {
 }
 
 impl StrategyKind {
-    /// The word for it.
+    /// Returns the lowercase name.
     #[must_use]
     pub const fn word(self) -> &'static str {
         match self {
@@ -42,12 +42,12 @@ impl StrategyKind {
     }
 }
 
-/// How a shard goes from one owner to the next.
+/// The protocol by which a shard passes to its next owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum HandOff {
-    /// The old owner has stopped, or its lease has run out, before the new one begins.
+    /// The old owner stops, or its lease expires, before the new owner starts.
     Exclusive,
-    /// The new owner begins first; for data planes that check the fencing token on every write.
+    /// The new owner starts first. For data planes that check the fencing token on every write.
     Overlap,
 }
 
@@ -61,16 +61,16 @@ pub enum Ownership {
     Affinity,
 }
 
-/// What moves of a namespace are held to.
+/// The policy for a namespace's moves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NamespacePolicy {
-    /// How a shard goes from one owner to the next.
+    /// The hand-off protocol.
     pub hand_off: HandOff,
-    /// The most of its shards that move at the same time.
+    /// Maximum number of concurrent moves.
     pub moves_max: u32,
-    /// How long one step of a move may take, in ms of mesh time.
+    /// Timeout of one step of a move, in ms of mesh time.
     pub step_ms: u64,
-    /// The largest share of its shards that one change may move beyond what has to move, in tenths of a percent.
+    /// Maximum share of its shards that one change may move avoidably, in tenths of a percent.
     pub moved_permille_max: u32,
 }
 
@@ -85,28 +85,28 @@ impl Default for NamespacePolicy {
     }
 }
 
-/// What an operator says about a namespace.
+/// The operator-managed fields of a namespace.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NamespaceSpec {
-    /// By which preference shards are given to peers.
+    /// The strategy that assigns shards to peers.
     pub strategy: StrategyKind,
-    /// Where owners are preferred, by the strategy that looks at it; may be empty.
+    /// The preferred region of owners, used by the locality strategy; may be empty.
     pub region: String,
-    /// Which peers may hold its shards, by their labels; empty: any.
+    /// Label selector for the peers that may hold its shards. If empty, any peer may.
     pub peers: String,
-    /// Into how many shards its keys are split.
+    /// Number of shards.
     pub shards: u32,
-    /// How many peers hold each shard beside its owner.
+    /// Number of replicas per shard, excluding the owner.
     pub replicas: u32,
-    /// What its moves are held to.
+    /// The policy for its moves.
     pub policy: NamespacePolicy,
 }
 
 impl NamespaceSpec {
-    /// Checks every field against its form and limit, in a mesh of this feature level.
+    /// Validates the syntax and limits of every field, in a mesh of this feature level.
     ///
     /// # Errors
-    /// [`Rejection::InvalidArgument`] naming the first field that is wrong, and why.
+    /// [`Rejection::InvalidArgument`] with the first invalid field and the reason.
     pub fn check(&self, level: u32) -> Result<(), Rejection> {
         check_range("shards", self.shards.into(), 1..=SHARDS_MAX.into())?;
         check_range("replicas", self.replicas.into(), 0..=REPLICAS_MAX.into())?;
@@ -126,21 +126,21 @@ impl NamespaceSpec {
     }
 }
 
-/// What is being done to a namespace.
+/// The lifecycle phase of a namespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum NamespacePhase {
-    /// Its shards are being made.
+    /// Its shards are being created.
     Creating,
     /// It has all its shards.
     Active,
-    /// Its shards are being taken away.
+    /// Its shards are being deleted.
     Deleting,
-    /// Its shards are going where another description of it wants them.
+    /// Its shards are moving to the placement of a new spec.
     Reshaping,
 }
 
 impl NamespacePhase {
-    /// The word for it.
+    /// Returns the lowercase name.
     #[must_use]
     pub const fn word(self) -> &'static str {
         match self {
@@ -157,17 +157,17 @@ impl NamespacePhase {
 pub struct Namespace {
     /// Unique in the mesh.
     pub id: NamespaceId,
-    /// What was said about it.
+    /// Its operator-managed fields.
     pub spec: NamespaceSpec,
-    /// What is being done to it.
+    /// Its lifecycle phase.
     pub phase: NamespacePhase,
-    /// The operation that does it.
+    /// The operation that is running on it.
     pub operation: Option<OperationId>,
-    /// Where its shards go. Present while it is being reshaped.
+    /// The target placement, during a reshape.
     pub target: Option<Box<Target>>,
     /// The change ticket of the last change.
     pub ticket: String,
-    /// Changes of the record.
+    /// The record's version and timestamps.
     pub meta: Meta,
     /// Its own rules for the rebalancer. Since feature level 3.
     #[serde(skip)]
@@ -197,38 +197,39 @@ impl Namespace {
     }
 }
 
-/// Where the shards of a namespace are to go.
+/// The target placement of a reshape.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Target {
-    /// What was said about the namespace before: what giving up returns to.
+    /// The previous spec, which is restored if the reshape is cancelled.
     pub before: NamespaceSpec,
     /// The peers that shards may go to.
     pub peers: Vec<PeerId>,
-    /// The owner of each shard, in order of number, as its place in `peers`; [`Target::NOBODY`] where it has none.
+    /// Each shard's owner as an index into `peers`, ordered by shard index. [`Target::NO_OWNER`] marks a shard without
+    /// one.
     pub owners: Vec<u16>,
 }
 
 impl Target {
-    /// Stands for no owner.
-    pub const NOBODY: u16 = u16::MAX;
+    /// Marks a shard without an owner.
+    pub const NO_OWNER: u16 = u16::MAX;
 
-    /// Who is to own a shard; none where nobody could.
+    /// Returns a shard's target owner, or `None` if no peer was eligible.
     #[must_use]
     pub fn owner(&self, shard: u32) -> Option<&PeerId> {
         let index = *self.owners.get(usize::try_from(shard).ok()?)?;
         self.peers.get(usize::from(index))
     }
 
-    /// Whether it is a target for so many shards.
+    /// Checks that the target has one valid entry for each of `shards` shards.
     ///
     /// # Errors
     /// [`Rejection::InvalidArgument`].
     pub fn check(&self, shards: u32) -> Result<(), Rejection> {
         let peers = self.peers.len();
-        let known = |index: &u16| *index == Self::NOBODY || usize::from(*index) < peers;
+        let known = |index: &u16| *index == Self::NO_OWNER || usize::from(*index) < peers;
         let why = if self.owners.len() as u64 != u64::from(shards) {
             format!("{} owners for {shards} shards", self.owners.len())
-        } else if peers > usize::from(Self::NOBODY) || !self.owners.iter().all(known) {
+        } else if peers > usize::from(Self::NO_OWNER) || !self.owners.iter().all(known) {
             format!("an owner is not among its {peers} peers")
         } else {
             return Ok(());

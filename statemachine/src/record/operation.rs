@@ -1,18 +1,18 @@
-//! Long-running work.
+//! Long-running operations.
 
 use serde::{Deserialize, Serialize};
 
 use super::Meta;
 use crate::{ClusterId, NamespaceId, OperationId, PeerId};
 
-/// What an operation does, and to what.
+/// The kind of an operation, with its target.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OperationKind {
     /// Moves everything off a peer.
     DrainPeer(PeerId),
     /// Drains several peers, a few at a time. From feature level 2 on.
     DrainPeers(Box<Selection>),
-    /// Makes the shards of a namespace, or takes them away. From feature level 2 on.
+    /// Creates, reshapes or deletes the shards of a namespace. From feature level 2 on.
     ShapeNamespace(NamespaceId),
     /// A planned failover. From feature level 3 on.
     Failover {
@@ -26,48 +26,48 @@ pub enum OperationKind {
 /// The peers that an operation drains.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Selection {
-    /// Which peers were asked for, as it was written.
+    /// The selector as the requester wrote it.
     pub selector: String,
-    /// The most that are drained at the same time.
+    /// Maximum number of peers that drain concurrently.
     pub at_once: u32,
-    /// Counts how often the controller went on; its next step has to name it.
+    /// Number of controller rounds so far. The next round's command must name it.
     pub round: u32,
     /// The peers that were selected when it began, in order of id.
     pub peers: Vec<Selected>,
 }
 
-/// One peer among those that an operation drains.
+/// One peer of a multi-peer drain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Selected {
     /// The peer.
     pub peer: PeerId,
-    /// How far it is.
+    /// Its progress.
     pub state: SelectedState,
     /// The drain that was begun for it, or that was found running.
     pub operation: Option<OperationId>,
 }
 
-/// How far one peer of several is.
+/// The progress of one peer in a multi-peer drain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum SelectedState {
-    /// Its turn has not come.
+    /// It is queued.
     Waiting,
     /// It is being drained.
     Draining,
-    /// It holds nothing.
+    /// It is drained.
     Drained,
-    /// Its drain was cancelled: it is as it was before.
+    /// Its drain was cancelled, and its previous status was restored.
     Returned,
     /// Its drain failed.
     Failed,
     /// It was deregistered meanwhile.
     Gone,
-    /// The operation ended before its turn came.
+    /// The operation ended before its drain began.
     Skipped,
 }
 
 impl SelectedState {
-    /// Whether nothing more happens to it.
+    /// Returns true if the state is final.
     #[must_use]
     pub const fn is_settled(self) -> bool {
         match self {
@@ -78,39 +78,39 @@ impl SelectedState {
 }
 
 impl Selection {
-    /// How many of the peers are in a state.
+    /// Counts the peers in a state.
     #[must_use]
     pub fn count(&self, state: SelectedState) -> usize {
         self.peers.iter().filter(|selected| selected.state == state).count()
     }
 }
 
-/// On what terms an operation runs. All of it is from feature level 2 on.
+/// Options and timing of an operation. All fields are from feature level 2 on.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Terms {
-    /// When it fails if it has not ended.
+    /// The time at which it fails if it has not ended.
     pub deadline: Option<Deadline>,
-    /// It does not wait for what cannot be moved.
+    /// True if it does not wait for shards that cannot be moved.
     pub forced: bool,
-    /// The operation that it is a part of.
+    /// The parent operation.
     pub parent: Option<OperationId>,
-    /// Since when it waits for what `detail` says: the leader's wall clock, ms since 1970. For people.
+    /// The leader's wall clock when the wait in `detail` began, in ms since 1970. For display.
     pub waiting_since_wall_ms: Option<u64>,
-    /// Until when peers may serve what it has taken away, in ms of mesh time.
+    /// Mesh time, in ms, until which peers may still serve the shards that it deleted.
     pub served_until_ms: Option<u64>,
 }
 
 /// A point in time, on both of the leader's clocks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deadline {
-    /// Mesh time, in ms: what decides.
+    /// Mesh time, in ms. Only this value is enforced.
     pub mesh_ms: u64,
-    /// Wall clock, ms since 1970. For people.
+    /// Wall clock, in ms since 1970. For display.
     pub wall_ms: u64,
 }
 
 impl OperationKind {
-    /// Kind and id of the record that it works on: `peer/p1`.
+    /// Returns the kind and id of the target record: `peer/p1`.
     #[must_use]
     pub fn target(&self) -> String {
         match self {
@@ -122,21 +122,21 @@ impl OperationKind {
     }
 }
 
-/// How far an operation is.
+/// The state of an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum OperationState {
-    /// A controller works on it.
+    /// A controller is executing it.
     Running,
-    /// Done.
+    /// It completed.
     Succeeded,
-    /// Undone by request.
+    /// It was cancelled on request.
     Cancelled,
-    /// Given up; `detail` says why.
+    /// It failed; `detail` has the reason.
     Failed,
 }
 
 impl OperationState {
-    /// The word for it.
+    /// Returns the lowercase name.
     #[must_use]
     pub fn word(self) -> &'static str {
         match self {
@@ -148,25 +148,25 @@ impl OperationState {
     }
 }
 
-/// How far one step is.
+/// The state of one step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Phase {
-    /// Not begun.
+    /// Not started.
     Pending,
-    /// Being worked on.
+    /// In progress.
     Active,
-    /// Done.
+    /// Completed.
     Done,
-    /// Will not be done.
+    /// Will not run.
     Skipped,
 }
 
 /// One step of an operation's plan.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Step {
-    /// What it does, in one line.
+    /// A one-line description.
     pub name: String,
-    /// How far it is.
+    /// Its state.
     pub phase: Phase,
 }
 
@@ -175,35 +175,35 @@ pub struct Step {
 pub struct Operation {
     /// Unique in the mesh.
     pub id: OperationId,
-    /// What it does, and to what.
+    /// Its kind and target.
     pub kind: OperationKind,
-    /// How far it is.
+    /// Its state.
     pub state: OperationState,
     /// Its plan.
     pub steps: Vec<Step>,
-    /// Units of work that are done.
+    /// Completed units of work.
     pub done: u32,
-    /// Units of work in all.
+    /// Total units of work.
     pub total: u32,
-    /// Why it ended as it did, or what it waits for.
+    /// The reason why it ended, or its current wait.
     pub detail: String,
-    /// Subject of who started it.
+    /// The requester's subject.
     pub actor: String,
-    /// Why, in the words of who started it.
+    /// The requester's reason.
     pub reason: String,
     /// The change ticket.
     pub ticket: String,
     /// The leader's wall clock when it ended, ms since 1970.
     pub finished_wall_ms: Option<u64>,
-    /// Changes of the record.
+    /// The record's version and timestamps.
     pub meta: Meta,
-    /// On what terms it runs. In a form of its own: see `Stored`.
+    /// Its options and timing. They are encoded separately: see `Stored`.
     #[serde(skip)]
     pub terms: Terms,
 }
 
 impl Operation {
-    /// The step that is being worked on.
+    /// Returns the index of the step in progress.
     #[must_use]
     pub fn active_step(&self) -> Option<usize> {
         self.steps.iter().position(|step| step.phase == Phase::Active)

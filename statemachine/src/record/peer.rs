@@ -7,36 +7,36 @@ use serde::{Deserialize, Serialize};
 use super::{Attributes, Joined, Meta};
 use crate::{ClusterId, OperationId, PeerId, Rejection, ServiceId, rejection::check_range};
 
-/// The most labels, and the most metadata entries, of one record.
+/// Maximum number of labels, and of metadata entries, per record.
 pub const ATTRIBUTES_MAX: usize = 64;
-/// The longest key and the longest value, in bytes.
+/// Maximum length of a key and of a value, in bytes.
 pub const ATTRIBUTE_BYTES_MAX: usize = 256;
-/// The longest role, region and zone, in bytes.
+/// Maximum length of a role, region or zone, in bytes.
 pub const WORD_BYTES_MAX: usize = 64;
-/// The most endpoints of a peer.
+/// Maximum number of endpoints of a peer.
 pub const ENDPOINTS_MAX: usize = 16;
-/// The longest endpoint, in bytes.
+/// Maximum length of an endpoint, in bytes.
 pub const ENDPOINT_BYTES_MAX: usize = 261;
-/// The usual weight.
+/// The default weight.
 pub const WEIGHT_DEFAULT: u32 = 100;
 /// The largest weight.
 pub const WEIGHT_MAX: u32 = 10_000;
 
-/// What the operators intend for the peer.
+/// A peer's administrative status, which operators set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum PeerStatus {
-    /// Takes new work.
+    /// Accepts new work.
     Active,
-    /// Keeps what it has, takes no new work.
+    /// Keeps its work, but accepts no new work.
     Cordoned,
     /// Work is being moved away from it.
     Draining,
-    /// Holds nothing.
+    /// Has been drained.
     Drained,
 }
 
 impl PeerStatus {
-    /// The word for it.
+    /// Returns the lowercase name.
     #[must_use]
     pub const fn word(self) -> &'static str {
         match self {
@@ -48,21 +48,21 @@ impl PeerStatus {
     }
 }
 
-/// What is observed of the peer.
+/// A peer's health, which the leader derives from heartbeats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Health {
-    /// Never heard of since it was registered.
+    /// No heartbeat has arrived since it was registered.
     Unknown,
-    /// Heard of in time.
+    /// Its heartbeats arrive in time.
     Alive,
-    /// Late.
+    /// Its heartbeats are overdue.
     Suspect,
-    /// Given up.
+    /// It was declared dead.
     Dead,
 }
 
 impl Health {
-    /// The word for it.
+    /// Returns the lowercase name.
     #[must_use]
     pub const fn word(self) -> &'static str {
         match self {
@@ -74,22 +74,22 @@ impl Health {
     }
 }
 
-/// What an operator says about a peer when registering it.
+/// The fields that an operator gives when registering a peer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerSpec {
     /// The cluster that the peer belongs to.
     pub cluster: ClusterId,
-    /// What the peer does, in the operator's words; may be empty.
+    /// The peer's role, as free text; may be empty.
     pub role: String,
-    /// May be empty.
+    /// The peer's region; may be empty.
     pub region: String,
-    /// May be empty.
+    /// The peer's zone; may be empty.
     pub zone: String,
     /// `host:port`, in order of preference.
     pub endpoints: Vec<String>,
-    /// Selectable attributes.
+    /// Attributes that selectors match.
     pub labels: Attributes,
-    /// Free attributes that no selector sees.
+    /// Free-form attributes, which selectors ignore.
     pub metadata: Attributes,
     /// Share of work relative to others, 1 to [`WEIGHT_MAX`].
     pub weight: u32,
@@ -100,25 +100,25 @@ pub struct PeerSpec {
 pub struct Peer {
     /// Unique in the mesh.
     pub id: PeerId,
-    /// What was registered.
+    /// Its registered fields.
     pub spec: PeerSpec,
-    /// What is intended.
+    /// Its administrative status.
     pub status: PeerStatus,
     /// The status to return to when a drain is undone. Present while draining or drained.
     pub status_before_drain: Option<PeerStatus>,
-    /// What is observed.
+    /// Its health.
     pub health: Health,
-    /// Since when it is observed so, in ms of mesh time; 0 for a registered peer that was never heard. Stored beside the peer where it
-    /// is not 0: see [`super::Record`].
+    /// Mesh time of its last health transition, in ms; 0 for a registered peer that has never sent a heartbeat. Encoded
+    /// separately unless it is 0: see [`super::Record`].
     #[serde(skip)]
     pub health_since_ms: u64,
     /// The operation that drains or has drained it. Present while draining or drained.
     pub operation: Option<OperationId>,
-    /// Why it is not active, in the operator's words; empty for an active peer, and for one that was set aside without a
-    /// reason or below feature level 2. Stored beside the peer where it is not empty: see [`super::Record`].
+    /// The operator's reason why it is not active. Empty if it is active, if no reason was given, or below feature
+    /// level 2. Encoded separately unless it is empty: see [`super::Record`].
     #[serde(skip)]
     pub status_reason: String,
-    /// Changes of the record.
+    /// The record's version and timestamps.
     pub meta: Meta,
     /// None if an operator registered the peer. Since feature level 3.
     #[serde(skip)]
@@ -157,10 +157,10 @@ impl Peer {
 }
 
 impl PeerSpec {
-    /// Checks every field against its form and limit.
+    /// Validates the syntax and limits of every field.
     ///
     /// # Errors
-    /// [`Rejection::InvalidArgument`] naming the first field that is wrong, and why.
+    /// [`Rejection::InvalidArgument`] with the first invalid field and the reason.
     pub fn check(&self) -> Result<(), Rejection> {
         for (field, text) in [("role", &self.role), ("region", &self.region), ("zone", &self.zone)] {
             check_word(field, text)?;
@@ -194,7 +194,7 @@ pub(super) fn check_word(field: &'static str, text: &str) -> Result<(), Rejectio
     Ok(())
 }
 
-/// `host:port` where host is a name, an IPv4 address or a bracketed IPv6 address, and port is 1 to 65535.
+/// Checks for `host:port`. The host is a name, an IPv4 address or a bracketed IPv6 address, and the port is 1 to 65535.
 pub(crate) fn check_endpoint(field: &'static str, endpoint: &str) -> Result<(), Rejection> {
     let wrong = |why: &str| {
         let shown: String = endpoint.chars().take(80).flat_map(char::escape_default).collect();

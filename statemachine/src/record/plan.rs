@@ -333,7 +333,7 @@ pub struct Plan {
     pub finished: Option<Stamp>,
     /// The reason why it ended.
     pub end: Option<PlanEnd>,
-    /// Changes of the record.
+    /// The record's version and timestamps.
     pub meta: Meta,
 }
 

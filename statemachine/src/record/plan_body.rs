@@ -118,19 +118,19 @@ pub struct PlanBodyRecord {
     pub id: PlanId,
     /// Its body.
     pub body: PlanBody,
-    /// Changes of the record.
+    /// The record's version and timestamps.
     pub meta: Meta,
 }
 
 // With these limits, one unit holds a new body and the old one that is dropped for it.
 impl PlanBody {
-    /// The most moves.
+    /// Maximum number of moves.
     pub const MOVES_MAX: usize = 5_000;
-    /// The most peers in `before`.
+    /// Maximum number of peers in `before`.
     pub const PEERS_MAX: usize = 1_500;
-    /// The most namespaces whose shards move.
+    /// Maximum number of namespaces whose shards move.
     pub const NAMESPACES_MAX: usize = 250;
-    /// The most entries of `not_moved`.
+    /// Maximum number of entries in `not_moved`.
     pub const NOT_MOVED_MAX: usize = 200;
 
     /// Builds a body within the limits: the longest prefix of `moves` that fits, their peers, and other peers while there is room.

@@ -13,7 +13,7 @@ pub struct RebalancePolicy {
     pub trigger_percent: Option<u32>,
     /// Its own `rebalance.band`.
     pub band_percent: Option<u32>,
-    /// The most of its shards that one plan moves.
+    /// Maximum number of its shards that one plan moves.
     pub plan_moves: Option<u32>,
     /// The approvers of a plan that moves its shards.
     pub approvals: Approvers,

@@ -88,11 +88,11 @@ pub struct Findings {
 }
 
 impl Findings {
-    /// The most entries of `outside`.
+    /// Maximum number of entries in `outside`.
     pub const OUTSIDE_MAX: usize = 100;
-    /// The most entries of `guardrails`.
+    /// Maximum number of entries in `guardrails`.
     pub const GUARDRAILS_MAX: usize = 50;
-    /// The most entries of `newcomers`.
+    /// Maximum number of entries in `newcomers`.
     pub const NEWCOMERS_MAX: usize = 500;
 }
 
@@ -107,11 +107,11 @@ pub struct Rebalancer {
     pub plan: Option<PlanId>,
     /// The controller's findings.
     pub findings: Findings,
-    /// Changes of the record.
+    /// The record's version and timestamps.
     pub meta: Meta,
 }
 
 impl Rebalancer {
-    /// The id of the one record.
+    /// The id of the singleton record.
     pub const ID: &str = "mesh";
 }

@@ -15,7 +15,7 @@ pub struct Revocation {
     pub actor: String,
     /// The admin's reason.
     pub reason: String,
-    /// Changes of the record.
+    /// The record's version and timestamps.
     pub meta: Meta,
 }
 

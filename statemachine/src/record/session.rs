@@ -1,11 +1,11 @@
-//! A browser that acts for somebody who showed a token.
+//! Browser sessions.
 
 use serde::{Deserialize, Serialize};
 
 use super::Meta;
 use crate::Hash;
 
-/// What the owner of a session holds.
+/// The scope of a session's owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Held {
     /// No scope.
@@ -20,21 +20,21 @@ pub enum Held {
     Admin,
 }
 
-/// A browser that acts for somebody who showed a token, until it ends or is ended.
+/// A browser session of a subject that presented a token. It lasts until it expires or is ended.
 ///
-/// The browser's secret is nowhere in the mesh: the record goes by its hash, so neither state, history nor backups let
-/// anybody act for anybody.
+/// The mesh stores only the hash of the browser's secret. The state, the history and backups therefore cannot be used
+/// to impersonate a user.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Session {
     /// SHA-256 of the secret.
     pub id: Hash,
-    /// For whom.
+    /// The session's subject.
     pub subject: String,
-    /// What they held when the session began.
+    /// The subject's scope when the session began.
     pub held: Held,
-    /// When it ends, ms since 1970. Each node compares it with its own clock, as it does with a token's end; what is long
-    /// over by mesh time is let go.
+    /// Expiry, in ms since 1970. Each node checks it against its own clock, as for a token. The record is deleted well
+    /// after expiry, by mesh time.
     pub expires_ms: u64,
-    /// Changes of the record.
+    /// The record's version and timestamps.
     pub meta: Meta,
 }

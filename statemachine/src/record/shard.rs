@@ -1,4 +1,4 @@
-//! One part of a namespace's keys, and who owns it.
+//! Shards: partitions of a namespace's keys, with their owners.
 
 use std::{fmt, str::FromStr};
 
@@ -7,12 +7,12 @@ use serde::{Deserialize, Serialize};
 use super::{HandOff, Meta};
 use crate::{Epoch, NamespaceId, OperationId, PeerId, Revision};
 
-/// Which shard.
+/// Identifies a shard.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ShardId {
     /// Its namespace.
     pub namespace: NamespaceId,
-    /// From 0.
+    /// Its index, from 0.
     pub index: u32,
 }
 
@@ -36,21 +36,21 @@ impl FromStr for ShardId {
         let namespace = NamespaceId::new(namespace).map_err(|error| error.to_string())?;
         let index: u32 = index.parse().map_err(|_| wrong())?;
         let id = Self { namespace, index };
-        // One way to write each: no sign, no zeros in front.
+        // Accept only the canonical form: no sign and no leading zeros.
         if id.to_string() == text { Ok(id) } else { Err(wrong()) }
     }
 }
 
-/// What may be done with a shard.
+/// The status of a shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum ShardStatus {
     /// Its owner serves it; it may be moved.
     Active,
-    /// It is on its way to another owner.
+    /// It is moving to another owner.
     Moving,
-    /// Its owner serves it; it stays where it is.
+    /// Its owner serves it; it must not be moved.
     Paused,
-    /// Nobody is to serve it.
+    /// No peer may serve it.
     Disabled,
 }
 
@@ -58,7 +58,7 @@ impl ShardStatus {
     /// Every status.
     pub const ALL: [Self; 4] = [Self::Active, Self::Moving, Self::Paused, Self::Disabled];
 
-    /// The word for it.
+    /// Returns the lowercase name.
     #[must_use]
     pub const fn word(self) -> &'static str {
         match self {
@@ -70,17 +70,17 @@ impl ShardStatus {
     }
 }
 
-/// How far a move is. After the last step the shard has its new owner, and there is no move any more.
+/// The step of a move. After the last step, the shard has its new owner and the move is removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum MoveStep {
-    /// The target gets ready.
+    /// The target prepares to serve the shard.
     Preparing,
-    /// The source stops: only an exclusive move waits for it.
+    /// The source stops serving it. Only an exclusive move has this step.
     Stopping,
 }
 
 impl MoveStep {
-    /// The word for it.
+    /// Returns the lowercase name.
     #[must_use]
     pub const fn word(self) -> &'static str {
         match self {
@@ -90,12 +90,12 @@ impl MoveStep {
     }
 }
 
-/// Why a shard gets another owner.
+/// The cause of a move.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Cause {
-    /// Its namespace was made or changed.
+    /// Its namespace was created or changed.
     Placed,
-    /// Somebody asked for it.
+    /// An operator requested the move.
     Asked,
     /// Its owner is being drained.
     Drained,
@@ -106,7 +106,7 @@ pub enum Cause {
 }
 
 impl Cause {
-    /// The word for it.
+    /// Returns the lowercase name.
     #[must_use]
     pub const fn word(self) -> &'static str {
         match self {
@@ -119,55 +119,55 @@ impl Cause {
     }
 }
 
-/// A shard on its way to another owner.
+/// A running move of a shard to another owner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Move {
-    /// Names the move: where it began.
+    /// The revision at which the move began, which identifies it.
     pub begun: Revision,
-    /// Where it goes.
+    /// The target peer.
     pub to: PeerId,
-    /// How far it is.
+    /// The current step.
     pub step: MoveStep,
-    /// How it is done, as the policy was when it began.
+    /// The hand-off protocol, from the policy when the move began.
     pub hand_off: HandOff,
-    /// Why.
+    /// The cause.
     pub cause: Cause,
-    /// The operation that it is a part of.
+    /// The operation that the move belongs to.
     pub operation: Option<OperationId>,
-    /// When its step has taken too long, in mesh time.
+    /// The deadline of the current step, in mesh time.
     pub deadline_ms: u64,
-    /// Subject of who asked for it.
+    /// The requester's subject.
     pub actor: String,
 }
 
-/// One part of a namespace's keys.
+/// One partition of a namespace's keys.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Shard {
-    /// Which.
+    /// Its id.
     pub id: ShardId,
-    /// Who serves it.
+    /// The peer that serves it.
     pub owner: Option<PeerId>,
-    /// Who holds its data beside the owner.
+    /// The other peers that hold its data.
     pub replicas: Vec<PeerId>,
-    /// What may be done with it.
+    /// Its status.
     pub status: ShardStatus,
-    /// Counts its owners; the second half of the fencing token.
+    /// Increases with every change of owner. It is the second half of the fencing token.
     pub epoch: u64,
-    /// The mesh's epoch when the record changed last, stamped by apply. The token's first half is the mesh's epoch now: this
-    /// one, or a later one.
+    /// The mesh's epoch at the record's last change, set by apply. The token's first half is the mesh's current epoch,
+    /// which may be later.
     pub mesh_epoch: Epoch,
-    /// Where it is going. Present while moving.
+    /// The running move, if any.
     pub moving: Option<Move>,
     /// The change ticket of the last change.
     pub ticket: String,
-    /// Changes of the record.
+    /// The record's version and timestamps.
     pub meta: Meta,
     /// Mesh time at which a plan for load, or a rollback, last moved it: the start of its cooldown. Since feature level 3.
     #[serde(skip)]
     pub balanced_ms: Option<u64>,
 }
 
-/// The right to serve a shard: greater than every one before it, also after a failover.
+/// The right to serve a shard. Each token is greater than all earlier ones, even after a failover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct FencingToken {
     /// The mesh's epoch.
@@ -183,7 +183,7 @@ impl fmt::Display for FencingToken {
 }
 
 impl Shard {
-    /// Whether a peer is its owner, one of its replicas, or about to be its owner.
+    /// Returns true if the peer is the shard's owner, one of its replicas, or the target of its move.
     #[must_use]
     pub fn involves(&self, peer: &PeerId) -> bool {
         let target = self.moving.as_ref().map(|moving| &moving.to);
@@ -194,7 +194,8 @@ impl Shard {
             .any(|other| other == peer)
     }
 
-    /// The same shard with another owner, under the next epoch. An owner who was a replica swaps seats with the one before.
+    /// Returns the shard with a new owner and the next epoch. If the new owner was a replica, the old owner replaces
+    /// it.
     #[must_use]
     pub fn handed_to(&self, owner: PeerId) -> Self {
         let mut replicas = self.replicas.clone();

@@ -12,9 +12,8 @@ use crate::ServiceId;
 
 /// The encoding of a record. The order is part of the encoding: add at the end, remove nothing.
 ///
-/// A field that a feature level adds is left out of its struct's encoding and comes in a form of its own, which is
-/// written only where the field is set. Below that level nothing sets it, so the bytes are those that older programs
-/// read and write.
+/// A field added by a feature level is skipped in its struct's encoding. It gets its own variant, which is written only
+/// if the field is set. Below that level the field is never set, so the bytes match those of older releases.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Stored {
     Mesh(Arc<Mesh>),
@@ -121,7 +120,7 @@ impl TryFrom<Stored> for Record {
             Stored::Cluster(record) => Self::Cluster(record),
             Stored::Config(record) => Self::Config(record),
             Stored::Certificate(record) => Self::Certificate(record),
-            Stored::PeerObserved(_, _, 0) => return Err("a peer that was observed was not"),
+            Stored::PeerObserved(_, _, 0) => return Err("an observed peer has no time of observation"),
             Stored::PeerObserved(mut record, reason, since_ms) => {
                 let peer = Arc::make_mut(&mut record);
                 (peer.status_reason, peer.health_since_ms) = (reason, since_ms);

@@ -25,14 +25,14 @@ pub struct Topology {
     pub seized: Option<Revision>,
     /// The most recent imports of tails, oldest first.
     pub imports: Vec<TailImport>,
-    /// Changes of the record.
+    /// The record's version and timestamps.
     pub meta: Meta,
 }
 
 impl Topology {
-    /// The id of the one record.
+    /// The id of the singleton record.
     pub const ID: &str = "mesh";
-    /// The most enrolled clusters.
+    /// Maximum number of enrolled clusters.
     pub const CLUSTERS_MAX: usize = 8;
 
     /// Returns the progress of a tail's import, if it has begun.

@@ -6,7 +6,7 @@ use super::{DEFINITIONS, Definition, SettingUnit, Settings};
 
 const PREFIX: &str = "rebalance.weight.";
 
-/// The most third-party scorers that have a weight.
+/// Maximum number of third-party scorers that have a weight.
 pub const EXTRA_WEIGHTS_MAX: usize = 32;
 
 /// The definition that the weights of all third-party scorers share.

@@ -13,7 +13,7 @@ macro_rules! approvals {
         } => {
             code: "approval_stale",
             detail: format!("request `{approval}` is not what would happen now: {why}"),
-            hint: "look at what has changed; whoever asked for it has to ask again, with the same command",
+            hint: "review the change; the requester must then run the same command again",
             measure: (why, "what was approved"),
         }
 
@@ -28,13 +28,13 @@ macro_rules! approvals {
                 ..3 => format!("request `{approval}` is your own: somebody else has to agree to it"),
             },
             hint: format!(
-                "`{} reject {approval}` takes it back; to have it done, ask another person",
+                "`{} reject {approval}` withdraws it; to execute it, ask another person to approve",
                 approval.commands()
             ),
             measure: ("the requester", "somebody else"),
         }
 
-        /// One person does not count twice.
+        /// The approver has already approved the request.
         ApprovalGiven {
             /// The request.
             approval: ApprovalId,
@@ -43,7 +43,7 @@ macro_rules! approvals {
         } => {
             code: "approval_given",
             detail: format!("`{actor}` has agreed to request `{approval}` already; it waits for another person"),
-            hint: format!("`{} get {approval}` shows who decided what", approval.commands()),
+            hint: format!("`{} get {approval}` shows the decisions", approval.commands()),
             measure: (format!("{actor} has agreed"), "another person"),
         }
 
@@ -56,7 +56,7 @@ macro_rules! approvals {
         } => {
             code: "approval_finished",
             detail: format!("request `{approval}` was decided: {}", state.word()),
-            hint: format!("`mesh approvals get {approval}` shows who decided what"),
+            hint: format!("`mesh approvals get {approval}` shows the decisions"),
             measure: (state.word(), "pending"),
         }
 
@@ -69,11 +69,11 @@ macro_rules! approvals {
         } => {
             code: "approval_expired",
             detail: format!("request `{approval}` was not decided in time; it ran out {for_ms} ms ago"),
-            hint: "whoever asked for it has to ask again, with the same command",
+            hint: "the requester must run the same command again",
             measure: (format!("over for {for_ms} ms"), "0 ms"),
         }
 
-        /// Deciding the request takes more than the caller may do.
+        /// The caller lacks the scope needed to decide the request.
         ScopeMissing {
             /// The required scope.
             needed: Scope,
@@ -87,7 +87,7 @@ macro_rules! approvals {
                 needed.word()
             ),
             hint: format!(
-                "ask somebody who holds {}; `mesh auth can-i` shows what you may do",
+                "ask a person with the scope {}; `mesh auth can-i` shows what you may do",
                 needed.word()
             ),
             measure: ("", needed.word()),

@@ -19,7 +19,7 @@ macro_rules! drains {
             ),
             hint: format!(
                 "drain fewer at a time, or bring others back first (`mesh peers list --cluster {cluster}`); `--force` \
-                 takes no notice of it, and `mesh config get policy.peers_active_min` shows the rule"
+                 skips this check, and `mesh config get policy.peers_active_min` shows the rule"
             ),
             measure: (left, needed),
         }

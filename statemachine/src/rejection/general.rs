@@ -1,10 +1,10 @@
-//! Rejections of any command: form, conditions, idempotency keys and quotas.
+//! Rejections of any command: invalid fields, preconditions, idempotency keys and quotas.
 //!
 //! This section is released: do not add, remove or reorder entries or fields.
 
 macro_rules! general {
     ($($earlier:tt)*) => { rejections! { $($earlier)*
-        /// A field is not of the right form.
+        /// A field is invalid.
         InvalidArgument {
             /// The field.
             field: String,
@@ -56,7 +56,7 @@ macro_rules! general {
             measure: ("present", "absent"),
         }
 
-        /// The record is not as the caller last saw it.
+        /// The record has changed since the caller read it.
         EtagMismatch {
             /// The ETag that the caller sent.
             given: String,
@@ -80,7 +80,7 @@ macro_rules! general {
             ),
         }
 
-        /// The mesh has moved on since the preview.
+        /// The mesh's revision has changed since the preview.
         RevisionMismatch {
             /// The revision that the caller sent.
             given: Revision,

@@ -70,7 +70,7 @@ macro_rules! mesh {
             measure: (format!("revision {revision}"), "the chain's own hash"),
         }
 
-        /// `InitMesh` for a mesh that is there.
+        /// `InitMesh` was proposed for an initialized mesh.
         MeshInitialized => {
             code: "mesh_initialized",
             detail: "the mesh is initialized already",
@@ -78,7 +78,7 @@ macro_rules! mesh {
             measure: ("initialized", "not initialized"),
         }
 
-        /// Any other command for a mesh that is not there yet.
+        /// Any other command was proposed before the mesh was initialized.
         MeshNotInitialized => {
             code: "unavailable",
             retryable: true,
@@ -98,7 +98,7 @@ macro_rules! mesh {
             measure: ("0 other active clusters", 1),
         }
 
-        /// The cluster does not follow the active one, so it has nothing to go on with.
+        /// The cluster does not replicate from the active one, so it has no state to continue from.
         ReplicationNotConfigured {
             /// The cluster.
             cluster: ClusterId,
@@ -114,7 +114,7 @@ macro_rules! mesh {
             measure: ("unknown", "ready"),
         }
 
-        /// A cluster does not go from one state to the other in this way.
+        /// The command does not allow this transition of the cluster's phase.
         ClusterTransition {
             /// The cluster.
             cluster: ClusterId,
@@ -148,7 +148,7 @@ macro_rules! mesh {
 
         /// The command needs a higher feature level.
         FeatureLevelTooLow {
-            /// The level that it takes.
+            /// The required level.
             needed: u32,
             /// The level that is in force.
             current: u32,
@@ -159,13 +159,13 @@ macro_rules! mesh {
             measure: (current, needed),
         }
 
-        /// There is no such level to raise to.
+        /// The requested feature level is unknown.
         FeatureLevelUnknown {
             /// The requested level.
             asked: u32,
             /// The level that is in force.
             current: u32,
-            /// The highest that this program knows.
+            /// The highest known level.
             known: u32,
         } => {
             code: "feature_level_unknown",
@@ -176,7 +176,7 @@ macro_rules! mesh {
             measure: (asked, format!("{current} to {known}")),
         }
 
-        /// A retry may still have to be answered from that history.
+        /// The history is still needed to respond to retries.
         HistoryInUse {
             /// The requested oldest revision.
             to: Revision,

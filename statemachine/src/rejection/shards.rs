@@ -25,7 +25,7 @@ macro_rules! shards {
                 Some(id) => {
                     format!("wait for it (`mesh operations get {id}`), or cancel it (`mesh operations cancel {id}`)")
                 }
-                None => format!("`mesh namespaces get {namespace}` shows how far it is"),
+                None => format!("`mesh namespaces get {namespace}` shows its progress"),
             },
             measure: (phase.word(), "active"),
         }
@@ -61,7 +61,7 @@ macro_rules! shards {
                 ShardStatus::Moving => format!("wait until it has moved, or `mesh shards cancel-move {shard}`"),
                 ShardStatus::Paused => format!("`mesh shards resume {shard}` first"),
                 ShardStatus::Disabled => format!("`mesh shards enable {shard}` first"),
-                ShardStatus::Active => format!("`mesh shards get {shard}` shows what it is"),
+                ShardStatus::Active => format!("`mesh shards get {shard}` shows its status"),
             },
             measure: (status.word(), "a status that leads there"),
         }
@@ -79,7 +79,7 @@ macro_rules! shards {
             measure: (format!("owned by {peer}"), "somebody else"),
         }
 
-        /// The peer is not given shards of the namespace.
+        /// The peer does not accept shards of the namespace.
         TargetUnfit {
             /// The peer.
             peer: PeerId,
@@ -89,13 +89,13 @@ macro_rules! shards {
             code: "target_unfit",
             detail: format!("peer `{peer}` is not given the shard: it is {why}"),
             hint: format!(
-                "`mesh namespaces get` shows whom the namespace selects, `mesh peers get {peer}` what the peer is, \
-                 and `mesh shards simulate` who would take it"
+                "`mesh namespaces get` shows the namespace's selector, `mesh peers get {peer}` the peer's status, \
+                 and `mesh shards simulate` the eligible targets"
             ),
             measure: (why, "takes shards"),
         }
 
-        /// The move is not at that step, or there is no such move any more.
+        /// The move is at another step, or has ended.
         MoveOver {
             /// The shard.
             shard: ShardId,
@@ -125,7 +125,7 @@ macro_rules! shards {
             shard: ShardId,
             /// The peer that acknowledged.
             peer: PeerId,
-            /// The peer that must acknowledge, or the text `nobody`.
+            /// The peer that must acknowledge, or a placeholder if the shard has no owner.
             waits_for: String,
         } => {
             code: "not_waited_for",
@@ -138,9 +138,9 @@ macro_rules! shards {
         StaleToken {
             /// The shard.
             shard: ShardId,
-            /// The token that was shown.
+            /// The token that the caller sent.
             token: FencingToken,
-            /// The one that the shard has.
+            /// The shard's current token.
             current: FencingToken,
         } => {
             code: "stale_token",
@@ -162,7 +162,7 @@ macro_rules! shards {
             detail: format!(
                 "namespace `{namespace}` has {shards} shards; {asked} would put its keys into other shards"
             ),
-            hint: "make another namespace with as many shards as are wanted, and bring the keys over",
+            hint: "create another namespace with the desired number of shards, and migrate the keys",
             measure: (asked, shards),
         }
 
@@ -170,7 +170,7 @@ macro_rules! shards {
         MovesTooMany {
             /// The namespace.
             namespace: NamespaceId,
-            /// The share that would move beyond what has to, in tenths of a percent.
+            /// The share that would move avoidably, in tenths of a percent.
             measured: u32,
             /// The maximum, in tenths of a percent.
             limit: u32,

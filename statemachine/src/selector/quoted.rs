@@ -4,16 +4,16 @@ use std::borrow::Cow;
 
 use statemachine_rules::selector::{FIRST_MARK, is_mark};
 
-/// A selector whose quoted values were taken out, each for one character that has no other meaning in it.
+/// A selector in which each quoted value is replaced by one placeholder character.
 pub(super) struct Quoted<'s> {
-    /// The selector without them.
+    /// The selector with placeholders.
     pub(super) rest: Cow<'s, str>,
-    /// As they were written, and as they are meant.
+    /// Each quoted value as written, and unescaped.
     values: Vec<(&'s str, String)>,
 }
 
 impl<'s> Quoted<'s> {
-    /// Of a text in which quotes mean nothing.
+    /// Wraps a text in which quotes are ordinary characters.
     pub(super) const fn none(text: &'s str) -> Self {
         Self {
             rest: Cow::Borrowed(text),
@@ -21,7 +21,7 @@ impl<'s> Quoted<'s> {
         }
     }
 
-    /// Takes out every value that begins and ends with a quote.
+    /// Replaces every value that begins and ends with a quote.
     pub(super) fn of(text: &'s str) -> Self {
         let mut quoted = Self::none(text);
         if !text.contains('"') {
@@ -29,10 +29,11 @@ impl<'s> Quoted<'s> {
         }
         let (mut rest, mut at, mut before) = (String::with_capacity(text.len()), 0, None);
         while let Some(character) = text[at..].chars().next() {
-            // A value begins behind one of these; a key never has quotes.
+            // A value begins after one of these characters. A key never has quotes.
             let begins = matches!(before, Some('=' | '(' | ','));
             let found = if begins { read(&text[at..]) } else { None };
-            // Such a character outside of quotes is in a value that no label has: the quotes are left as they are then.
+            // A placeholder character outside quotes is in a value that no label has. In that case, quotes are not
+            // interpreted.
             let mark = char::from_u32(FIRST_MARK + u32::try_from(quoted.values.len()).unwrap_or(u32::MAX));
             match (found, mark) {
                 (Some((length, value)), Some(mark)) => {
@@ -55,7 +56,7 @@ impl<'s> Quoted<'s> {
         quoted
     }
 
-    /// The value that a part of the rest stands for; none if it stands for itself.
+    /// Returns the value that `part` stands for, or `None` if `part` is not a placeholder.
     pub(super) fn value(&self, part: &str) -> Option<&str> {
         let mut characters = part.chars();
         let mark = u32::from(characters.next()?).checked_sub(FIRST_MARK)?;
@@ -63,7 +64,7 @@ impl<'s> Quoted<'s> {
         characters.next().is_none().then_some(value)
     }
 
-    /// A part of the rest as it was written.
+    /// Returns `part` with its placeholders replaced by the original text.
     pub(super) fn written<'p>(&self, part: &'p str) -> Cow<'p, str> {
         if self.values.is_empty() {
             return Cow::Borrowed(part);
@@ -81,8 +82,8 @@ impl<'s> Quoted<'s> {
     }
 }
 
-/// Reads a quoted value at the beginning of a text: its length as written, and what it means. None if there is none, or if
-/// more of the same value follows its last quote.
+/// Reads a quoted value at the start of `text`, and returns its written length and its unescaped value. Returns `None`
+/// if there is none, or if the value continues after the closing quote.
 fn read(text: &str) -> Option<(usize, String)> {
     let mut value = String::new();
     let mut characters = text.char_indices();

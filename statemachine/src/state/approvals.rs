@@ -1,4 +1,4 @@
-//! Requests that wait, or waited, for a second person.
+//! Staged requests and their queries.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::{
     staging,
 };
 
-/// The requests, with a list of those that wait.
+/// The staged requests, with an index of the pending ones.
 #[derive(Debug, Default, Clone)]
 pub(super) struct Approvals {
     pub(super) all: OrdMap<ApprovalId, Row<Approval>>,
@@ -34,8 +34,8 @@ impl Approvals {
         self.all.remove(id).map(|row| row.hash)
     }
 
-    /// Whether the list is what follows from the requests.
-    pub(super) fn follow(&self) -> bool {
+    /// Returns true if the index matches the requests.
+    pub(super) fn index_matches(&self) -> bool {
         let pending = self.all.values().filter(|row| row.record.is_pending());
         let pending: OrdSet<_> = pending.map(|row| row.record.id.clone()).collect();
         pending == self.pending
@@ -43,13 +43,13 @@ impl Approvals {
 }
 
 impl MeshState {
-    /// A request that waits, or waited, for a second person.
+    /// Returns a staged request.
     #[must_use]
     pub fn approval(&self, id: &ApprovalId) -> Option<&Approval> {
         self.approvals.all.get(id).map(|row| &*row.record)
     }
 
-    /// Requests for approval, newest first, from the one before `before`. Ids sort by the revision that made them.
+    /// Returns the staged requests, newest first, starting before `before`. Ids sort by the revision that created them.
     pub fn approvals_before(&self, before: Option<&ApprovalId>) -> impl Iterator<Item = &Arc<Approval>> {
         use std::ops::Bound;
         let to = before.map_or(Bound::Unbounded, |id| Bound::Excluded(id.clone()));
@@ -57,30 +57,30 @@ impl MeshState {
         range.rev().map(|(_, row)| &row.record)
     }
 
-    /// Requests that wait, oldest first.
+    /// Returns the pending requests, oldest first.
     pub fn pending_approvals(&self) -> impl Iterator<Item = &Approval> {
         self.approvals.pending.iter().filter_map(|id| self.approval(id))
     }
 
-    /// How many requests wait.
+    /// Returns the number of pending requests.
     #[must_use]
     pub fn approvals_pending(&self) -> u64 {
         self.approvals.pending.len() as u64
     }
 
-    /// How many requests for approval there are, ended ones included.
+    /// Returns the number of staged requests, including ended ones.
     #[must_use]
     pub fn approval_count(&self) -> u64 {
         self.approvals.all.len() as u64
     }
 
-    /// Requests that do not wait any more, oldest first.
+    /// Returns the ended requests, oldest first.
     pub fn ended_approvals(&self) -> impl Iterator<Item = &Approval> {
         let records = self.approvals.all.values().map(|row| &*row.record);
         records.filter(|approval| !approval.is_pending())
     }
 
-    /// Requests that wait in vain at a mesh time, with what has become of them, and why.
+    /// Returns the pending requests that are expired or stale at a mesh time, each with its final state and the reason.
     pub fn approvals_over(&self, now_ms: u64) -> impl Iterator<Item = (&Approval, ApprovalState, String)> {
         self.pending_approvals().filter_map(move |approval| {
             if approval.expires_ms <= now_ms {

@@ -1,4 +1,4 @@
-//! Shards, listed by a peer that has to do with them.
+//! An index of shards by peer.
 
 use std::ops::Bound;
 
@@ -9,8 +9,8 @@ use crate::{
     record::{Shard, ShardId},
 };
 
-/// Which shards each peer has, in order, and how many: whoever asks only for the number, as apply does with every move, does
-/// not walk tens of thousands of them.
+/// Each peer's shards in order, with their count. Apply needs the count for every move, and must not iterate over tens
+/// of thousands of shards for it.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub(super) struct ByPeer {
     all: OrdSet<(PeerId, ShardId)>,
@@ -34,12 +34,12 @@ impl ByPeer {
         }
     }
 
-    /// How many a peer has.
+    /// Returns the number of a peer's shards.
     pub(super) fn count(&self, peer: &PeerId) -> u64 {
         self.counts.get(peer).copied().unwrap_or_default()
     }
 
-    /// What a peer has, from the one after `after`.
+    /// Returns a peer's shards, starting after `after`.
     pub(super) fn of(&self, peer: &PeerId, after: Option<&ShardId>) -> impl Iterator<Item = &ShardId> {
         let peer = peer.clone();
         let start = after.map_or_else(
@@ -52,7 +52,8 @@ impl ByPeer {
             .map(|(_, shard)| shard)
     }
 
-    /// All of them in order of peer, from the one after this shard under its owner; none where that has no owner.
+    /// Returns all shards ordered by peer, starting after `last` in its owner's list. Returns nothing if `last` has no
+    /// owner.
     pub(super) fn from(&self, last: Option<&Shard>) -> impl Iterator<Item = &ShardId> {
         let start = match last {
             None => Some(Bound::Unbounded),

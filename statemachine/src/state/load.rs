@@ -1,5 +1,5 @@
-//! The state, taken back from stored rows. The digest is computed again from the bytes that were read and compared
-//! with the one that was stored, so that a flipped bit is found before anything is served.
+//! Loads the state from stored rows. The digest is recomputed from the bytes read and compared with the stored one, so
+//! corruption is detected before any request is served.
 
 use super::{RECENT_MAX, Recent, State};
 use crate::{
@@ -9,7 +9,7 @@ use crate::{
     rows::{self, HeadRow, Table},
 };
 
-/// Why stored rows are not a state.
+/// The reason why stored rows cannot be loaded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LoadError {
     /// A row does not decode.
@@ -19,30 +19,30 @@ pub enum LoadError {
         table: Table,
         /// The key, in hex.
         key: String,
-        /// What is wrong.
+        /// The decoding error.
         error: codec::Error,
     },
     /// The head row does not decode.
     #[error("the head row does not decode: {0}")]
     Head(codec::Error),
-    /// The state is of a level that this program does not know.
-    #[error("the mesh is at feature level {level}, and this program goes up to {FEATURE_LEVEL}: run a newer one")]
+    /// This build does not support the state's feature level.
+    #[error("the mesh is at feature level {level}, and this program supports up to {FEATURE_LEVEL}: run a newer one")]
     TooNew {
         /// The mesh's level.
         level: u32,
     },
-    /// Rows are there, and do not add up to what was stored with them.
+    /// The rows do not match the stored digest.
     #[error("table Records does not match its digest: stored {stored}, computed {computed}")]
     Digest {
-        /// What the head row says.
+        /// The digest in the head row.
         stored: Hash,
-        /// What the rows add up to.
+        /// The digest of the rows.
         computed: Hash,
     },
-    /// The newest history row is not the one that the head row speaks of.
+    /// The newest history row does not match the head row.
     #[error("table History does not match the head row: {0}")]
     History(String),
-    /// The cluster's own rows are not what its audit entries come to.
+    /// The cluster partition's rows do not match a replay of its audit entries.
     #[error("table Cluster does not match its audit chain")]
     Cluster,
 }
@@ -52,7 +52,7 @@ impl LoadError {
         Self::History(what.to_owned())
     }
 
-    /// Returns true if the rows are of another release, and not known to be damaged.
+    /// Returns true if the rows come from another release and are not known to be damaged.
     #[must_use]
     pub fn is_of_another_release(&self) -> bool {
         match self {
@@ -63,8 +63,8 @@ impl LoadError {
     }
 }
 
-/// Builds a state from stored rows, in any order of tables and in order of key within each; of the history, only the
-/// last [`RECENT_MAX`] rows are needed.
+/// Builds a state from stored rows. Tables may come in any order, but the rows of each must be ordered by key. Only the
+/// last [`RECENT_MAX`] history rows are needed.
 #[derive(Debug, Default)]
 pub struct Loader {
     state: State,
@@ -72,13 +72,13 @@ pub struct Loader {
 }
 
 impl Loader {
-    /// Begins with nothing.
+    /// Creates a loader.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Takes one row.
+    /// Loads one row.
     ///
     /// # Errors
     /// The row does not decode.
@@ -95,7 +95,8 @@ impl Loader {
             }
             Table::Records => {
                 let record: Record = codec::decode(Format::Record, value).map_err(named)?;
-                // The mesh's own record comes first, before any that a newer program wrote.
+                // The mesh's own record comes first, so the level is checked before any record of a newer release is
+                // decoded.
                 if let Record::Mesh(mesh) = &record
                     && mesh.feature_level > FEATURE_LEVEL
                 {
@@ -124,10 +125,10 @@ impl Loader {
         Ok(())
     }
 
-    /// Ends with the head row; without one the state is empty.
+    /// Completes the state with the head row. Without a head row, the state must be empty.
     ///
     /// # Errors
-    /// The head row does not decode, or the rows do not add up to the digest that it holds.
+    /// The head row does not decode, or the rows do not match its digest.
     pub fn finish(mut self, head: Option<&[u8]>) -> Result<State, LoadError> {
         let head: HeadRow = match head {
             Some(bytes) => codec::decode(Format::Head, bytes).map_err(LoadError::Head)?,

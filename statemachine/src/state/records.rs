@@ -15,7 +15,7 @@ impl MeshState {
         self.record(kind, id).map(|record| *record.meta())
     }
 
-    /// A record of any kind.
+    /// Returns a record of any kind.
     #[must_use]
     pub fn record(&self, kind: Kind, id: &str) -> Option<Record> {
         match kind {
@@ -71,12 +71,12 @@ impl MeshState {
         }
     }
 
-    /// Takes back what a unit did to the records, to look at the state as it was before. Only records and position go
-    /// back; digest, chain and idempotency keys stay, so the result is for reading.
+    /// Reverts a unit's changes, to view an earlier state. Only records and position are reverted. Digest, chain and
+    /// idempotency keys are not, so the result must only be read.
     pub fn revert(&mut self, unit: &Unit) {
         for change in unit.changes() {
             match (&change.before, &change.after) {
-                // The result is for reading: no row hash is kept.
+                // The result is read-only, so it needs no row hash.
                 (Some(before), _) => drop(self.insert(before.clone(), Hash::default())),
                 (None, Some(after)) => drop(self.delete(after.kind(), &after.id())),
                 (None, None) => {}

@@ -1,5 +1,5 @@
-//! The state, counted again while it is in use: the rows on disk without taking them into memory, and the records in
-//! memory without looking at the disk. Either finds a bit that has changed on its own.
+//! Scrubs the state while it is in use, to detect silent corruption. Rows on disk are verified without loading them,
+//! and records in memory without reading the disk.
 
 use std::sync::Arc;
 
@@ -14,12 +14,13 @@ use crate::{
     rows::{self, HeadRow, Table},
 };
 
-/// What does not add up, in one line that names the table and, where it is known, the row.
+/// A one-line description of an inconsistency. It names the table and, if known, the row.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Mismatch(pub String);
 
-/// Adds stored rows up. Tables in any order, each in order of key; all of them as they were at one instant.
+/// Verifies stored rows from one consistent snapshot. Tables may come in any order, but the rows of each must be
+/// ordered by key.
 #[derive(Debug, Default)]
 pub struct Tally {
     digest: Digest,
@@ -29,10 +30,10 @@ pub struct Tally {
 }
 
 impl Tally {
-    /// Counts one row.
+    /// Adds one row.
     ///
     /// # Errors
-    /// It does not decode, or does not follow the one before.
+    /// The row does not decode, or does not follow the previous one.
     pub fn row(&mut self, table: Table, key: &[u8], value: &[u8]) -> Result<(), Mismatch> {
         let damaged = |error: codec::Error| Mismatch(format!("table {table:?}, row {}: {error}", hex(key)));
         match table {
@@ -53,7 +54,7 @@ impl Tally {
         if let Some(before) = before.filter(|before| before.next() != revision) {
             return Err(Mismatch(format!("table History: revision {revision} follows {before}")));
         }
-        // The chain begins with zeros; what the oldest revision that is kept extends may be gone.
+        // The chain begins with zeros. After a compaction, the hash before the oldest revision is unknown.
         let begins = (revision == Revision(1)).then(Hash::default);
         let chain = self.newest.map(|(_, chain, _)| chain).or(begins);
         if chain.is_some_and(|chain| recorded.chain != audit::extend(chain, &recorded.bytes)) {
@@ -65,11 +66,11 @@ impl Tally {
         Ok(())
     }
 
-    /// Compares what was counted with the head row of the same instant, and the cluster's own partition in memory with
-    /// its rows, if it has not gone on since. Answers the revision that was checked.
+    /// Compares the rows with the head row of the same snapshot. Also compares the in-memory cluster partition with its
+    /// rows, unless it has advanced since. Returns the revision that was checked.
     ///
     /// # Errors
-    /// The rows are not what the head row speaks of, or memory is not what the rows are.
+    /// The rows do not match the head row, or memory does not match the rows.
     pub fn finish(mut self, head: &[u8], in_memory: &ClusterState) -> Result<Revision, Mismatch> {
         let head: HeadRow =
             codec::decode(Format::Head, head).map_err(|error| Mismatch(format!("the head row: {error}")))?;
@@ -83,7 +84,7 @@ impl Tally {
         let newest = (head.position.revision, head.chain, head.digest);
         if head.position.revision.0 > 0 && self.newest != Some(newest) {
             return Err(Mismatch(format!(
-                "table History does not end in revision {} as the head row has it",
+                "table History does not end in revision {} as the head row states",
                 head.position.revision
             )));
         }
@@ -93,7 +94,7 @@ impl Tally {
         }
         if in_memory.sequence == self.cluster.sequence && !in_memory.is_as_replayed(&self.cluster) {
             return Err(Mismatch(
-                "the cluster's own state in memory is not what table Cluster holds".to_owned(),
+                "the cluster partition in memory does not match table Cluster".to_owned(),
             ));
         }
         Ok(head.position.revision)
@@ -101,52 +102,52 @@ impl Tally {
 }
 
 impl MeshState {
-    /// Encodes every record anew and compares it with the hash that was taken when it was put in, and all hashes with
-    /// the digest. `pace` is told the bytes of every record and stops the check by answering false.
+    /// Re-encodes every record and compares it with the hash from its insertion, and compares all hashes with the
+    /// digest. `pace` receives the size of each record, and stops the check by returning false.
     ///
     /// # Errors
-    /// A record in memory is not what was put there.
+    /// A record in memory is corrupt.
     pub fn recount(&self, pace: &mut dyn FnMut(usize) -> bool) -> Result<(), Mismatch> {
         let mut count = Recount {
             digest: Digest::default(),
             pace,
         };
-        let records = self.mesh.iter().map(|row| row.shown(Record::Mesh));
-        let records = records.chain(self.config.iter().map(|row| row.shown(Record::Config)));
-        let records = records.chain(self.clusters.values().map(|row| row.shown(Record::Cluster)));
-        let records = records.chain(self.topology.iter().map(|row| row.shown(Record::Topology)));
-        let records = records.chain(self.certificates.values().map(|row| row.shown(Record::Certificate)));
-        let records = records.chain(self.peers.values().map(|row| row.shown(Record::Peer)));
-        let records = records.chain(self.operations.values().map(|row| row.shown(Record::Operation)));
-        let records = records.chain(self.approvals.all.values().map(|row| row.shown(Record::Approval)));
-        let records = records.chain(self.shards.namespaces.values().map(|row| row.shown(Record::Namespace)));
-        let records = records.chain(self.shards.all.values().map(|row| row.shown(Record::Shard)));
-        let records = records.chain(self.plans.heads.values().map(|row| row.shown(Record::Plan)));
-        let records = records.chain(self.plans.bodies.values().map(|row| row.shown(Record::PlanBody)));
-        let records = records.chain(self.plans.rebalancer.iter().map(|row| row.shown(Record::Rebalancer)));
-        let records = records.chain(self.sessions.values().map(|row| row.shown(Record::Session)));
-        let records = records.chain(self.revocations.values().map(|row| row.shown(Record::Revocation)));
-        let mut records = records.chain(self.checkpoints.values().map(|row| row.shown(Record::Checkpoint)));
+        let records = self.mesh.iter().map(|row| row.with_hash(Record::Mesh));
+        let records = records.chain(self.config.iter().map(|row| row.with_hash(Record::Config)));
+        let records = records.chain(self.clusters.values().map(|row| row.with_hash(Record::Cluster)));
+        let records = records.chain(self.topology.iter().map(|row| row.with_hash(Record::Topology)));
+        let records = records.chain(self.certificates.values().map(|row| row.with_hash(Record::Certificate)));
+        let records = records.chain(self.peers.values().map(|row| row.with_hash(Record::Peer)));
+        let records = records.chain(self.operations.values().map(|row| row.with_hash(Record::Operation)));
+        let records = records.chain(self.approvals.all.values().map(|row| row.with_hash(Record::Approval)));
+        let records = records.chain(self.shards.namespaces.values().map(|row| row.with_hash(Record::Namespace)));
+        let records = records.chain(self.shards.all.values().map(|row| row.with_hash(Record::Shard)));
+        let records = records.chain(self.plans.heads.values().map(|row| row.with_hash(Record::Plan)));
+        let records = records.chain(self.plans.bodies.values().map(|row| row.with_hash(Record::PlanBody)));
+        let records = records.chain(self.plans.rebalancer.iter().map(|row| row.with_hash(Record::Rebalancer)));
+        let records = records.chain(self.sessions.values().map(|row| row.with_hash(Record::Session)));
+        let records = records.chain(self.revocations.values().map(|row| row.with_hash(Record::Revocation)));
+        let mut records = records.chain(self.checkpoints.values().map(|row| row.with_hash(Record::Checkpoint)));
         let go_on = records.try_fold(true, |go_on, (record, hash)| {
             let (kind, id) = (record.kind(), record.id());
             let go_on = go_on && count.add(&rows::record_key(kind, &id), &record, hash)?;
-            // What it is looked up by may have changed although the record has not.
+            // The map key may be corrupt even if the record is intact.
             if self.record(kind, &id).is_none_or(|found| found != record) {
-                return Err(Mismatch(format!("{kind:?} {id} is in memory, and is not found there")));
+                return Err(Mismatch(format!("{kind:?} {id} is in memory, but is not found by its id")));
             }
             Ok(go_on)
         })?;
-        if !go_on || !self.idempotency.rows(|key, value| count.add_unnamed(key, value)) {
+        if !go_on || !self.idempotency.rows(|key, value| count.add_unhashed(key, value)) {
             return Ok(());
         }
         if count.digest != self.digest {
             return Err(Mismatch("the records in memory do not add up to the digest".to_owned()));
         }
-        self.derived_follow()
+        self.check_derived()
     }
 
-    /// What is kept beside the records is what follows from them.
-    fn derived_follow(&self) -> Result<(), Mismatch> {
+    /// Checks that the indexes and derived values match the records.
+    fn check_derived(&self) -> Result<(), Mismatch> {
         let settings = self
             .config
             .as_ref()
@@ -161,13 +162,13 @@ impl MeshState {
         for (follows, what) in [
             (self.settings == settings, "the settings"),
             (self.running == running, "the list of running operations"),
-            (self.approvals.follow(), "the list of requests that wait for approval"),
-            (self.shards.follow(), "a list of shards"),
-            (self.services_follow(), "the list of joined peers"),
+            (self.approvals.index_matches(), "the list of requests that wait for approval"),
+            (self.shards.indexes_match(), "a list of shards"),
+            (self.services_index_matches(), "the list of joined peers"),
             (recent, "position, chain or digest"),
         ] {
             if !follows {
-                return Err(Mismatch(format!("{what} in memory changed on its own")));
+                return Err(Mismatch(format!("{what} in memory is corrupt")));
             }
         }
         Ok(())
@@ -180,12 +181,12 @@ struct Recount<'a> {
 }
 
 impl Recount<'_> {
-    /// Counts a record. Its row was written when it last changed, at the feature level of that time.
+    /// Adds a record. Its row was encoded at the feature level of its last change.
     fn add(&mut self, key: &[u8], record: &Record, hash: Hash) -> Result<bool, Mismatch> {
         let mut rows = Format::Record.levels().map(|level| record.encode(level));
         let Some(value) = rows.find(|value| row_hash(key, value) == hash) else {
             return Err(Mismatch(format!(
-                "the record of row {} in memory has changed on its own",
+                "the record of row {} in memory is corrupt",
                 hex(key)
             )));
         };
@@ -193,15 +194,15 @@ impl Recount<'_> {
         Ok((self.pace)(key.len() + value.len()))
     }
 
-    /// Counts a row of which no hash is kept: a change shows in the sum alone.
-    fn add_unnamed(&mut self, key: &[u8], value: &[u8]) -> bool {
+    /// Adds a row that has no stored hash. Corruption shows only in the total digest.
+    fn add_unhashed(&mut self, key: &[u8], value: &[u8]) -> bool {
         self.digest.add(row_hash(key, value));
         (self.pace)(key.len() + value.len())
     }
 }
 
 impl<T> Row<T> {
-    fn shown(&self, record: fn(Arc<T>) -> Record) -> (Record, Hash) {
+    fn with_hash(&self, record: fn(Arc<T>) -> Record) -> (Record, Hash) {
         (record(self.record.clone()), self.hash)
     }
 }
@@ -282,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn whole_rows_and_records_add_up() {
+    fn intact_rows_and_records_pass_the_scrub() {
         let (state, rows) = applied();
         assert_eq!(tally(&rows, &state), Ok(Revision(2)));
         let mut bytes = 0;
@@ -298,7 +299,7 @@ mod tests {
 
     /// Records have a second version from level 3 on, in unit tests of this crate.
     #[test]
-    fn rows_of_two_versions_add_up_after_the_level_was_raised() {
+    fn rows_of_two_versions_pass_the_scrub_after_a_level_raise() {
         let (mut state, mut rows) = applied_at(2);
         let raise = crate::FinalizeUpgrade {
             mesh: MeshId::new("m1").unwrap(),
@@ -337,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_row_is_found() {
+    fn bit_flip_in_any_row_is_detected() {
         let (state, rows) = applied();
         let counted = rows.iter().enumerate().filter(|(_, row)| row.table != Table::Index);
         for (at, row) in counted {
@@ -358,13 +359,13 @@ mod tests {
     }
 
     #[test]
-    fn a_record_that_changes_in_memory_is_found() {
+    fn corrupt_record_in_memory_is_detected() {
         let (mut state, _) = applied();
         let id = PeerId::new("p1").unwrap();
         let row = state.mesh.peers.get_mut(&id).unwrap();
         Arc::make_mut(&mut row.record).spec.weight ^= 4;
         let found = state.mesh.recount(&mut |_| true).unwrap_err();
-        assert!(found.0.contains("changed on its own"), "{found}");
+        assert!(found.0.contains("in memory is corrupt"), "{found}");
 
         let (mut state, _) = applied();
         state.mesh.peers.remove(&id);
@@ -372,7 +373,7 @@ mod tests {
         assert!(found.0.contains("do not add up"), "{found}");
     }
     #[test]
-    fn what_is_kept_beside_the_records_is_looked_at_too() {
+    fn corrupt_index_or_head_in_memory_is_detected() {
         let whole = |state: &State| state.mesh.recount(&mut |_| true);
         let (state, rows) = applied();
         whole(&state).unwrap();
@@ -393,7 +394,7 @@ mod tests {
         moved.mesh.running.insert(crate::OperationId::new("op-9").unwrap());
         whole(&moved).unwrap_err();
 
-        // The cluster's own partition has no digest: its rows are what it is compared with, if it stands where they do.
+        // The cluster partition has no digest. It is compared with its rows if both are at the same sequence number.
         let mut moved = state.clone();
         moved.cluster.removed.insert(crate::NodeId(4));
         assert!(tally(&rows, &moved).unwrap_err().0.contains("in memory"));

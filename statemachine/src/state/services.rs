@@ -67,7 +67,7 @@ impl MeshState {
     }
 
     /// Returns true if the index matches the peers' records.
-    pub(super) fn services_follow(&self) -> bool {
+    pub(super) fn services_index_matches(&self) -> bool {
         let mut derived = Services::default();
         self.peers_after(None).for_each(|peer| derived.add(peer));
         derived == self.services

@@ -1,4 +1,4 @@
-//! Namespaces and shards, with the lists that shards are looked up by.
+//! Namespaces and shards, with the indexes for looking up shards.
 
 use std::{ops::Bound, sync::Arc};
 
@@ -11,37 +11,37 @@ use crate::{
     selector::Selector,
 };
 
-/// The shards, with lists of who holds them and of those that are on their way.
+/// The shards, indexed by owner, replica and move target.
 #[derive(Debug, Default, Clone)]
 pub(super) struct Shards {
     pub(super) namespaces: OrdMap<NamespaceId, Row<Namespace>>,
     pub(super) all: OrdMap<ShardId, Row<Shard>>,
     owned: ByPeer,
     copied: ByPeer,
-    /// By where they go.
+    /// Moving shards, by target peer.
     moving: ByPeer,
     unowned: OrdSet<ShardId>,
-    /// How many there are of each status.
+    /// Number of shards in each status.
     statuses: OrdMap<ShardStatus, u64>,
-    /// How many seats beside the owners' are taken.
+    /// Number of placed replicas per namespace.
     copies: OrdMap<NamespaceId, u64>,
 }
 
 impl Shards {
     pub(super) fn insert(&mut self, record: Arc<Shard>, hash: Hash) -> Option<Hash> {
-        self.forget(&record.id);
-        self.note(&record);
+        self.remove_from_indexes(&record.id);
+        self.add_to_indexes(&record);
         self.all
             .insert(record.id.clone(), Row { record, hash })
             .map(|row| row.hash)
     }
 
     pub(super) fn remove(&mut self, id: &ShardId) -> Option<Hash> {
-        self.forget(id);
+        self.remove_from_indexes(id);
         self.all.remove(id).map(|row| row.hash)
     }
 
-    fn note(&mut self, shard: &Shard) {
+    fn add_to_indexes(&mut self, shard: &Shard) {
         let id = &shard.id;
         match &shard.owner {
             Some(owner) => self.owned.insert(owner, id),
@@ -57,7 +57,7 @@ impl Shards {
         }
     }
 
-    fn forget(&mut self, id: &ShardId) {
+    fn remove_from_indexes(&mut self, id: &ShardId) {
         let Some(before) = self.all.get(id).map(|row| row.record.clone()) else {
             return;
         };
@@ -88,11 +88,11 @@ impl Shards {
         }
     }
 
-    /// Whether the lists are what follows from the shards.
-    pub(super) fn follow(&self) -> bool {
+    /// Returns true if the indexes match the shards.
+    pub(super) fn indexes_match(&self) -> bool {
         let mut derived = Self::default();
         for row in self.all.values() {
-            derived.note(&row.record);
+            derived.add_to_indexes(&row.record);
         }
         derived.owned == self.owned
             && derived.copied == self.copied
@@ -104,38 +104,38 @@ impl Shards {
 }
 
 impl MeshState {
-    /// A namespace.
+    /// Returns a namespace.
     #[must_use]
     pub fn namespace(&self, id: &NamespaceId) -> Option<&Namespace> {
         self.shards.namespaces.get(id).map(|row| &*row.record)
     }
 
-    /// The selector of a namespace's peers; none if there is no such namespace.
+    /// Returns a namespace's peer selector, or `None` if the namespace does not exist.
     #[must_use]
     pub fn selector(&self, namespace: &NamespaceId) -> Option<Selector> {
         Selector::parse(&self.namespace(namespace)?.spec.peers, self.feature_level()).ok()
     }
 
-    /// Namespaces in order of id, from the one after `after`.
+    /// Returns the namespaces ordered by id, starting after `after`.
     pub fn namespaces_after(&self, after: Option<&NamespaceId>) -> impl Iterator<Item = &Arc<Namespace>> {
         let from = after.map_or(Bound::Unbounded, |id| Bound::Excluded(id.clone()));
         let range = self.shards.namespaces.range((from, Bound::Unbounded));
         range.map(|(_, row)| &row.record)
     }
 
-    /// How many namespaces there are.
+    /// Returns the number of namespaces.
     #[must_use]
     pub fn namespace_count(&self) -> u64 {
         self.shards.namespaces.len() as u64
     }
 
-    /// A shard.
+    /// Returns a shard.
     #[must_use]
     pub fn shard(&self, id: &ShardId) -> Option<&Shard> {
         self.shards.all.get(id).map(|row| &*row.record)
     }
 
-    /// Shards in order of namespace and number, from the one after `after`.
+    /// Returns the shards ordered by namespace and index, starting after `after`.
     pub fn shards_after(&self, after: Option<&ShardId>) -> impl Iterator<Item = &Arc<Shard>> {
         let from = after.map_or(Bound::Unbounded, |id| Bound::Excluded(id.clone()));
         self.shards
@@ -144,7 +144,7 @@ impl MeshState {
             .map(|(_, row)| &row.record)
     }
 
-    /// A namespace's shards, in order of number.
+    /// Returns a namespace's shards, ordered by index.
     pub fn shards_of(&self, namespace: &NamespaceId) -> impl Iterator<Item = &Arc<Shard>> {
         let end = |index| ShardId {
             namespace: namespace.clone(),
@@ -154,23 +154,23 @@ impl MeshState {
         range.map(|(_, row)| &row.record)
     }
 
-    /// How many shards there are.
+    /// Returns the number of shards.
     #[must_use]
     pub fn shard_count(&self) -> u64 {
         self.shards.all.len() as u64
     }
 
-    /// The shards that a peer owns, in order.
+    /// Returns the shards that a peer owns, in order.
     pub fn owned_by(&self, peer: &PeerId) -> impl Iterator<Item = &ShardId> {
         self.shards.owned.of(peer, None)
     }
 
-    /// The shards that a peer owns, in order, from the one after `after`.
+    /// Returns the shards that a peer owns, in order, starting after `after`.
     pub fn owned_after(&self, peer: &PeerId, after: Option<&ShardId>) -> impl Iterator<Item = &Arc<Shard>> {
         self.shards.owned.of(peer, after).filter_map(|id| self.row(id))
     }
 
-    /// Shards in order of owner, then of namespace and number, from the one after `after`; those without an owner last.
+    /// Returns the shards ordered by owner, namespace and index, starting after `after`. Unowned shards come last.
     pub fn shards_by_owner(&self, after: Option<&Shard>) -> impl Iterator<Item = &Arc<Shard>> {
         let start = match after.filter(|shard| shard.owner.is_none()) {
             None => Bound::Unbounded,
@@ -185,33 +185,33 @@ impl MeshState {
         self.shards.all.get(id).map(|row| &row.record)
     }
 
-    /// How many shards there are of a status.
+    /// Returns the number of shards in a status.
     #[must_use]
     pub fn shards_of_status(&self, status: ShardStatus) -> u64 {
         self.shards.statuses.get(&status).copied().unwrap_or_default()
     }
 
-    /// The shards that a peer holds as a replica, in order.
+    /// Returns the shards that a peer holds as a replica, in order.
     pub fn copied_by(&self, peer: &PeerId) -> impl Iterator<Item = &ShardId> {
         self.shards.copied.of(peer, None)
     }
 
-    /// The shards that are on their way to a peer, in order.
+    /// Returns the shards that are moving to a peer, in order.
     pub fn moving_to(&self, peer: &PeerId) -> impl Iterator<Item = &ShardId> {
         self.shards.moving.of(peer, None)
     }
 
-    /// All shards that are on their way, in order of where they go.
+    /// Returns all moving shards, ordered by target peer.
     pub fn moving(&self) -> impl Iterator<Item = &Shard> {
         self.shards.moving.from(None).filter_map(|id| self.shard(id))
     }
 
-    /// Shards that nobody owns, in order.
+    /// Returns the shards without an owner, in order.
     pub fn unowned(&self) -> impl Iterator<Item = &ShardId> {
         self.shards.unowned.iter()
     }
 
-    /// Shards of a namespace that have fewer replicas than it wants. Walks all of them, where there are such.
+    /// Returns a namespace's under-replicated shards. If there are any, it iterates over all of the namespace's shards.
     pub fn short_of(&self, namespace: &Namespace) -> impl Iterator<Item = &Arc<Shard>> {
         let wanted = namespace.spec.replicas;
         let copies = self.shards.copies.get(&namespace.id).copied().unwrap_or_default();
@@ -220,37 +220,37 @@ impl MeshState {
         shards.filter(move |shard| shard.replicas.len() < wanted as usize)
     }
 
-    /// How many shards nobody owns.
+    /// Returns the number of shards without an owner.
     #[must_use]
     pub fn unowned_count(&self) -> u64 {
         self.shards.unowned.len() as u64
     }
 
-    /// How many shards a peer owns.
+    /// Returns the number of shards that a peer owns.
     #[must_use]
     pub fn shards_owned(&self, peer: &PeerId) -> u64 {
         self.shards.owned.count(peer)
     }
 
-    /// How many seats a peer has in all: shards that it owns, holds as a replica, or is about to own.
+    /// Returns the number of shards that a peer owns, holds as a replica, or is about to own.
     #[must_use]
     pub fn seats(&self, peer: &PeerId) -> u64 {
         self.shards_owned(peer) + self.shards_copied(peer) + self.shards_coming(peer)
     }
 
-    /// How many shards a peer holds as a replica.
+    /// Returns the number of shards that a peer holds as a replica.
     #[must_use]
     pub fn shards_copied(&self, peer: &PeerId) -> u64 {
         self.shards.copied.count(peer)
     }
 
-    /// How many shards are on their way to a peer.
+    /// Returns the number of shards that are moving to a peer.
     #[must_use]
     pub fn shards_coming(&self, peer: &PeerId) -> u64 {
         self.shards.moving.count(peer)
     }
 
-    /// The token that the owner of a shard serves it with.
+    /// Returns the current fencing token of a shard.
     #[must_use]
     pub fn token(&self, shard: &Shard) -> FencingToken {
         FencingToken {
@@ -259,7 +259,7 @@ impl MeshState {
         }
     }
 
-    /// How many shards of a namespace are of a status. Walks all of them.
+    /// Counts a namespace's shards in a status. It iterates over all of them.
     #[must_use]
     pub fn shards_in(&self, namespace: &NamespaceId, status: ShardStatus) -> u64 {
         self.shards_of(namespace).filter(|shard| shard.status == status).count() as u64

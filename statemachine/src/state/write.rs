@@ -1,4 +1,4 @@
-//! How a unit becomes part of the state. The same for a command's own unit and for one from another cluster.
+//! Commits a unit to the state. Local and replicated units take the same path.
 
 use super::{MeshState, RECENT_MAX, Recent};
 use crate::{
@@ -10,10 +10,11 @@ use crate::{
 };
 
 impl MeshState {
-    /// Takes a unit in: records, idempotency, chain, version vector, digest. Its position has been checked.
+    /// Commits a unit: updates records, idempotency keys, chain, version vector and digest. The caller has checked its
+    /// position.
     pub(crate) fn commit(&mut self, unit: Unit, bytes: Vec<u8>, rows: &mut Vec<RowChange>) -> Recorded {
         self.remember(&unit, rows);
-        // The unit that raises the level is still of the one before.
+        // The unit that raises the level is still encoded at the previous level.
         let level = self.feature_level();
         for change in unit.changes() {
             self.change(change, &unit, level, rows);
@@ -46,7 +47,7 @@ impl MeshState {
         recorded
     }
 
-    /// Forgets old idempotency keys, and remembers this unit's.
+    /// Expires old idempotency keys, and stores this unit's key.
     fn remember(&mut self, unit: &Unit, rows: &mut Vec<RowChange>) {
         let now_ms = unit.stamp.mesh_time_ms;
         let mut updates = self.idempotency.expire(now_ms);
@@ -116,19 +117,19 @@ impl MeshState {
         self.vector.insert(cluster, (epoch, self.position.revision.0));
     }
 
-    /// Takes a stored record back in, at start.
+    /// Loads a stored record at startup.
     pub(super) fn load_record(&mut self, record: Record, hash: Hash) {
         self.digest.add(hash);
         self.insert(record, hash);
     }
 
-    /// Counts a stored idempotency row in the digest, at start.
+    /// Adds a stored idempotency row to the digest at startup.
     pub(super) fn load_hash(&mut self, hash: Hash) {
         self.digest.add(hash);
     }
 }
 
-/// Whether a retry of this shall be answered the same.
+/// Returns true if a retry must get this same outcome.
 fn is_remembered(outcome: &Outcome) -> bool {
     match outcome {
         Outcome::Applied { .. } | Outcome::Staged { .. } => true,

@@ -1,34 +1,39 @@
-//! Preferences and a map before, made into a map whose loads are bounded.
+//! Assigns shards to members by preference, with bounded loads, starting from the previous map.
 //!
-//! Owners first, then replicas; each alike, in rounds until nothing changes. What is within its bounds stays. A member above
-//! its upper bound gives up what it is farthest from. Every empty seat goes to whom the strategy likes best among those with
-//! room, those that hold the shard's data already first; where a copy became the owner, the old owner takes its place. A
-//! member far below its share is then given seats of the fullest. Seats are filled less than they may be, and a member has
-//! to lack more than it is filled short of: so that the next small change of the members does not move shards everywhere.
+//! A *seat* is one owner or replica slot of a shard. Owners are assigned first and then replicas, each in rounds until
+//! nothing changes. Assignments within the bounds are kept.
+//!
+//! - A member above its upper bound gives up its most distant shards.
+//! - Each empty seat goes to the most preferred member with room. Members that already hold the shard's data come
+//!   first. If a replica became the owner, the old owner takes its seat.
+//! - A member far below its share then receives seats from the fullest members.
+//!
+//! Members are filled to tighter bounds than those that trigger moves. This hysteresis keeps the next small membership
+//! change from moving shards everywhere.
 
 use std::collections::BTreeSet;
 
 use super::{Map, Member, Pinned, Strategy};
 
-/// A greedy round rarely leaves work for the next; more than so many are not tried.
+/// Maximum number of rounds. A greedy round rarely leaves work for the next.
 const ROUNDS_MAX: usize = 8;
 
-/// How many shards a member is to hold.
+/// The bounds on a member's number of shards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Bounds {
-    /// Below it, shards are taken from others for it.
+    /// Below this, the member receives shards from other members.
     pub least: u64,
-    /// What seats that are free anyway fill it to first.
+    /// Empty seats first fill members up to this.
     pub low: u64,
-    /// What it is filled to.
+    /// Members are filled up to this.
     pub high: u64,
-    /// Above it, it gives shards up.
+    /// Above this, the member gives up shards.
     pub most: u64,
 }
 
 impl Bounds {
-    /// Those of a member with `weight` of the `total`, where `seats` are to be had and nobody may be more than `slack` percent
-    /// above its share.
+    /// Computes the bounds of a member with `weight` out of `total`, for `seats` seats. No member may exceed its share
+    /// by more than `slack` percent.
     #[must_use]
     pub fn new(seats: u64, weight: u64, total: u64, slack: u64) -> Self {
         if total == 0 || weight == 0 {
@@ -36,7 +41,7 @@ impl Bounds {
         }
         let share = seats * weight;
         let (floor, ceiling) = (share / total, share.div_ceil(total));
-        // In thousandths.
+        // Scales the share by a factor in thousandths.
         let part = |thousandths: u64| share * thousandths / (total * 1000);
         Self {
             least: floor.min(part(1000 - 20 * slack)),
@@ -47,16 +52,16 @@ impl Bounds {
     }
 }
 
-/// The map of a namespace with `shards` (their [`super::shard_seed`]) and `replicas` of each, for these members in the
-/// order of their ids. `before` is the map so far, in the same members' indexes; those that have left are none. A member that
-/// takes nothing keeps what it has, and so does a shard that is pinned.
+/// Assigns a namespace's `shards` (given as [`super::shard_seed`]), each with `replicas` replicas, to `members` ordered
+/// by id. `before` is the previous map in the same member indexes, with `None` for members that have left. Pinned
+/// shards, and shards of members that accept no new ones, stay in place.
 #[must_use]
 pub fn assign<S: Strategy>(strategy: &S, members: &[Member], shards: &[u64], replicas: usize, before: &Map) -> Map {
     assign_while(&|| true, strategy, members, shards, replicas, before).unwrap_or_default()
 }
 
-/// The same for as long as it is `wanted`, which is asked for every seat: tens of thousands of shards with copies on thousands
-/// of members take minutes. None where it was broken off.
+/// Assigns like [`assign`], but polls `wanted` for every seat and returns `None` once it is false. Tens of thousands of
+/// replicated shards on thousands of members take minutes.
 #[must_use]
 pub fn assign_while<S: Strategy>(
     wanted: &dyn Fn() -> bool,
@@ -109,7 +114,7 @@ pub fn assign_while<S: Strategy>(
     let owning = owning.map(|(member, weight)| if strategy.owns(member) { weight } else { 0 });
     let mut owners = Layer::new(wanted, strategy, shards, &holders, 1, owning.collect());
     owners.keep(&before.owners, owner_stays, |_, _| true);
-    // An owner in a replica's zone would drive the replica away.
+    // An owner in a replica's zone would force that replica to move.
     let quiet = |shard: usize, member: usize| {
         let copies = copies_before(shard).iter().flatten();
         copies
@@ -121,7 +126,7 @@ pub fn assign_while<S: Strategy>(
     let another = |shard: usize, member: usize| map.owners[shard] != Some(member);
     let mut kept = vec![None; shards.len() * replicas];
     for shard in 0..shards.len() {
-        // An owner and a copy that change places move no data.
+        // Swapping an owner with a replica moves no data.
         let old = before.owners.get(shard).copied().flatten();
         let old = old.filter(|old| another(shard, *old));
         let copies = copies_before(shard).iter().flatten();
@@ -136,18 +141,18 @@ pub fn assign_while<S: Strategy>(
     Some(map)
 }
 
-/// The seats of one kind: `width` for each shard.
+/// The owner seats or the replica seats: `width` for each shard.
 struct Layer<'a, S> {
     wanted: &'a dyn Fn() -> bool,
     strategy: &'a S,
     shards: &'a [u64],
-    /// Who holds each shard's data already.
+    /// The members that already hold each shard's data.
     holders: &'a [Vec<usize>],
     width: usize,
     weights: Vec<u64>,
     bounds: Vec<Bounds>,
     seats: Vec<Option<usize>>,
-    /// Seats that nobody is moved from.
+    /// Seats whose member must not be moved.
     fixed: Vec<bool>,
     loads: Vec<u64>,
 }
@@ -176,7 +181,7 @@ impl<'a, S: Strategy> Layer<'a, S> {
         }
     }
 
-    /// Who has the other seats of a seat's shard.
+    /// Returns the members in the other seats of a seat's shard.
     fn others(&self, seat: usize) -> impl Iterator<Item = usize> {
         let first = seat / self.width * self.width;
         let seats = first..first + self.width;
@@ -196,7 +201,8 @@ impl<'a, S: Strategy> Layer<'a, S> {
         }
     }
 
-    /// Seats those of `before` who have to stay, and those who may. What is left is shared among those who take.
+    /// Keeps the assignments of `before` that must or may stay. Then computes the bounds by dividing the seats among
+    /// the members that accept shards.
     fn keep(
         &mut self,
         before: &[Option<usize>],
@@ -221,20 +227,20 @@ impl<'a, S: Strategy> Layer<'a, S> {
         self.bounds = bounds.collect();
     }
 
-    /// Seats everybody: with members that are `apart` from the shard's others where there are such, else with any `another`.
-    /// None where that is no longer wanted.
+    /// Fills all seats. Prefers members that pass `apart`, and falls back to any that pass `another`. Returns `None`
+    /// once `wanted` is false.
     fn settle(
         &mut self,
         apart: impl Fn(usize, usize) -> bool,
         another: impl Fn(usize, usize) -> bool,
     ) -> Option<Vec<Option<usize>>> {
-        // Where all who sit have to stay, an empty seat is given once: whoever goes on from there with some of them filled comes to
-        // the same.
+        // If all occupied seats are fixed, fill each empty seat only once. A run that resumes with some of them filled
+        // then reaches the same result.
         let kept = || self.seats.iter().zip(&self.fixed).filter(|(seat, _)| seat.is_some());
         let once = kept().next().is_some() && kept().all(|(_, fixed)| *fixed);
         for _ in 0..ROUNDS_MAX {
             let seats = self.seats.clone();
-            // Where nothing is empty, those who lack are given what others have too much of, rather than that it goes anywhere.
+            // If no seat is empty, give the excess to underfilled members first, instead of scattering it.
             if seats.iter().all(Option::is_some) {
                 self.lift(&apart)?;
             }
@@ -251,7 +257,7 @@ impl<'a, S: Strategy> Layer<'a, S> {
         Some(std::mem::take(&mut self.seats))
     }
 
-    fn go_on(&self) -> Option<()> {
+    fn check_wanted(&self) -> Option<()> {
         (self.wanted)().then_some(())
     }
 
@@ -262,7 +268,7 @@ impl<'a, S: Strategy> Layer<'a, S> {
             && self.others(seat).all(|other| !self.strategy.conflict(other, member))
     }
 
-    /// Takes from those above their upper bound what they are farthest from.
+    /// Removes the most distant shards from members above their upper bound.
     fn relieve(&mut self) {
         if self
             .loads
@@ -280,7 +286,7 @@ impl<'a, S: Strategy> Layer<'a, S> {
         }
     }
 
-    /// Gives those far below their share seats of the fullest.
+    /// Moves seats from the fullest members to those far below their share.
     fn lift(&mut self, apart: impl Fn(usize, usize) -> bool) -> Option<()> {
         let poor = |layer: &Self, member: usize| layer.loads[member] < layer.bounds[member].least;
         let lifted: Vec<usize> = (0..self.loads.len()).filter(|member| poor(self, *member)).collect();
@@ -290,11 +296,11 @@ impl<'a, S: Strategy> Layer<'a, S> {
         let mut held = self.held();
         let gives = |layer: &Self, member: usize| layer.loads[member] > layer.bounds[member].low;
         for member in lifted {
-            self.go_on()?;
+            self.check_wanted()?;
             let givers = (0..self.loads.len()).filter(|giver| gives(self, *giver));
             let mut fullest: BTreeSet<(u64, usize)> = givers.map(|giver| (self.fullness(giver), giver)).collect();
             while poor(self, member) {
-                self.go_on()?;
+                self.check_wanted()?;
                 let Some((_, giver)) = fullest.pop_last() else { break };
                 let farthest = held[giver].iter().rposition(|seat| self.fits(*seat, member, &apart));
                 let Some(at) = farthest else { continue };
@@ -313,13 +319,13 @@ impl<'a, S: Strategy> Layer<'a, S> {
         (self.loads[member] << 32) / self.weights[member].max(1)
     }
 
-    /// How many seats members lack to their lower bounds.
+    /// Returns the total number of seats that members lack to reach their `low` bounds.
     fn lacking(&self) -> u64 {
         let lacks = self.loads.iter().zip(&self.bounds);
         lacks.map(|(load, bounds)| bounds.low.saturating_sub(*load)).sum()
     }
 
-    /// The seats that each member may be moved from, the nearest first.
+    /// Returns each member's movable seats, nearest first.
     fn held(&self) -> Vec<Vec<usize>> {
         let mut held: Vec<Vec<(u64, usize)>> = vec![Vec::new(); self.loads.len()];
         for (seat, member) in self.seats.iter().enumerate() {
@@ -343,7 +349,7 @@ impl<'a, S: Strategy> Layer<'a, S> {
         let mut lacking = self.lacking();
         let mut left = empty.len() as u64;
         for seat in empty {
-            self.go_on()?;
+            self.check_wanted()?;
             let shard = seat / self.width;
             let strict = |member: usize| self.fits(seat, member, &apart);
             let loose = |member: usize| {
@@ -367,7 +373,7 @@ impl<'a, S: Strategy> Layer<'a, S> {
         Some(())
     }
 
-    /// The nearest of those that hold the shard already, else the nearest of all.
+    /// Returns the nearest allowed member that already holds the shard, or else the nearest allowed member.
     fn best(&self, shard: usize, may: impl Fn(usize) -> bool) -> Option<usize> {
         let seed = self.shards[shard];
         let holders = self.holders[shard].iter().copied().filter(|member| may(*member));

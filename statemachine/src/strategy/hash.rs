@@ -1,7 +1,8 @@
-//! The numbers that strategies compare: made of ids, the same in every language and on every machine.
+//! The hashes that strategies compare. They derive from ids, and are identical in every language and on every machine.
 //!
-//! Ids and keys are hashed with SHA-256, which every standard library has; what is compared often is mixed from that with
-//! the finalizer of SplitMix64 (Steele, Lea and Flood, OOPSLA 2014, with David Stafford's constants "Mix13").
+//! Ids and keys are hashed with SHA-256, which every standard library has. Frequently compared values are mixed from
+//! that with the finalizer of SplitMix64 (Steele, Lea and Flood, OOPSLA 2014). It uses David Stafford's "Mix13"
+//! constants.
 
 pub(super) use statemachine_rules::hash::seed;
 
@@ -14,7 +15,7 @@ pub(super) const fn mix(mut x: u64) -> u64 {
     x ^ x >> 31
 }
 
-/// The `index`-th of the numbers that a seed stands for: SplitMix64's sequence.
+/// Returns the `index`-th number of the SplitMix64 sequence for a seed.
 pub(super) const fn nth(seed: u64, index: u64) -> u64 {
     mix(seed.wrapping_add(index.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15)))
 }
@@ -22,12 +23,13 @@ pub(super) const fn nth(seed: u64, index: u64) -> u64 {
 const STEPS: usize = 1024;
 const FRACTION: u32 = 32;
 
-/// log2(1 + i / 1024) in 1/2^32, rounded down: one bit at a time by squaring (Knuth, TAOCP 1.2.2, exercise 25).
+/// log2(1 + i / 1024) in units of 1/2^32, rounded down. Computed one bit at a time by squaring (Knuth, TAOCP 1.2.2,
+/// exercise 25).
 static LOG2: [u64; STEPS + 1] = {
     let mut table = [0; STEPS + 1];
     let mut i = 0;
     while i < STEPS {
-        // 1 <= x < 2 with 62 bits behind the point.
+        // 1 <= x < 2, with 62 fractional bits.
         let mut x: u128 = (1 << 62) + ((i as u128) << 52);
         let mut bits = 0;
         let mut log = 0;
@@ -47,11 +49,12 @@ static LOG2: [u64; STEPS + 1] = {
     table
 };
 
-/// -log2(hash / 2^64) in 1/2^32, by straight lines between 1,025 points of the logarithm. At most 64 * 2^32.
+/// Returns -log2(hash / 2^64) in units of 1/2^32, by linear interpolation between 1,025 points. The maximum is 64 *
+/// 2^32.
 pub(super) fn exponential(hash: u64) -> u64 {
     let hash = hash | 1;
     let zeros = hash.leading_zeros();
-    // The one in front is shifted out: ten bits choose the line, the 32 behind them the point on it.
+    // Shift out the leading one. The next ten bits select the segment, and the following 32 the position within it.
     let rest = (hash << zeros) << 1;
     let line = (rest >> 54) as usize;
     let along = (rest >> 22) & 0xffff_ffff;

@@ -1,20 +1,20 @@
-//! Rendezvous that looks where members are: owners in a region, no two holders of a shard in one zone.
+//! Location-aware rendezvous hashing: owners are in a preferred region, and a shard's holders are in different zones.
 
 use super::{Member, Rendezvous, Strategy};
 
-/// Weighted rendezvous with a preferred region for owners, and with holders spread over zones. Where the region has no
-/// member, or there are fewer zones than holders, it does what can be done.
+/// Weighted rendezvous with a preferred region for owners, and with holders spread over zones. Both goals are best
+/// effort if the region has no member, or if there are fewer zones than holders.
 #[derive(Debug, Clone)]
 pub struct Locality {
     order: Rendezvous,
-    /// Whether the member is in the preferred region.
+    /// For each member, true if it is in the preferred region.
     preferred: Vec<bool>,
-    /// The member's region and zone, as a number.
+    /// For each member, a number that identifies its region and zone.
     zones: Vec<usize>,
 }
 
 impl Locality {
-    /// Of members in the order of their ids; owners in `region`, or anywhere where it is empty.
+    /// Creates the strategy for members ordered by id. Owners are placed in `region`, or anywhere if it is empty.
     #[must_use]
     pub fn new(members: &[Member], region: &str) -> Self {
         let place = |member: &Member| (member.region.clone(), member.zone.clone());

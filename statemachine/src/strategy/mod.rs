@@ -1,8 +1,8 @@
-//! Who owns which shard: pure functions of the members, the strategy and the map before.
+//! Shard placement: pure functions of the members, the strategy and the previous map.
 //!
-//! A strategy is an order of preference: for every shard, which member is nearest. [`assign`] turns preferences into a map
-//! whose loads are bounded, and changes of the map before only what has to change. Whole numbers only, so that any client
-//! computes the same; `tests/golden/strategies` holds vectors to try one against.
+//! A strategy orders the members by their distance from each shard. [`assign`] turns these preferences into a map with
+//! bounded loads, and changes the previous map only as needed. All arithmetic uses integers, so every client computes
+//! the same result. `tests/golden/strategies.txt` holds test vectors.
 
 mod assign;
 mod hash;
@@ -19,7 +19,7 @@ pub use self::{
     ring::Ring,
 };
 
-/// The most shards of a namespace.
+/// Maximum number of shards in a namespace.
 pub const SHARDS_MAX: u32 = 65_536;
 
 /// A peer that may hold shards, as strategies see it.
@@ -29,18 +29,18 @@ pub struct Member {
     pub id: String,
     /// Share of work relative to others, at least 1.
     pub weight: u32,
-    /// May be empty.
+    /// Its region; may be empty.
     pub region: String,
-    /// May be empty.
+    /// Its zone; may be empty.
     pub zone: String,
-    /// Whether it is given shards. One that is not keeps what it has.
+    /// True if it accepts new shards. Otherwise it only keeps the ones it has.
     pub takes: bool,
 }
 
-/// What stays of a shard.
+/// The part of a shard's placement that must not change.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub enum Pinned {
-    /// Nothing has to.
+    /// Owner and replicas may change.
     #[default]
     Nothing,
     /// Its owner.
@@ -49,48 +49,49 @@ pub enum Pinned {
     All,
 }
 
-/// Who holds each shard: the index of a member, or none where nobody can.
+/// The holders of each shard, as member indexes. `None` means that no member is eligible.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Map {
     /// One per shard.
     pub owners: Vec<Option<usize>>,
-    /// For each shard as many as its namespace wants, one after another, in no order of rank.
+    /// The replicas of all shards, concatenated, with the same number per shard. Their order has no meaning.
     pub replicas: Vec<Option<usize>>,
-    /// Shards whose owner stays whatever its load. Only of a map before; those that it does not reach are not.
+    /// The pinning of each shard, which overrides load bounds. Used only in an input map. Shards beyond its length are
+    /// not pinned.
     pub pinned: Vec<Pinned>,
 }
 
-/// An order of preference. Clients compute it too (`tests/golden/strategies.txt`), so what orders anything differently is
-/// another strategy.
+/// A preference order of members for each shard. Clients compute it too (`tests/golden/strategies.txt`), so any change
+/// of order needs a new strategy.
 pub trait Strategy {
-    /// By how many percent of its share a member may be above or below it.
+    /// Allowed deviation of a member from its share, in percent.
     const SLACK_PERCENT: u64;
 
-    /// How far a member is from a shard. The nearest is liked best; of two equally near ones, the first.
+    /// Returns a member's distance from a shard. The nearest member is preferred, and ties go to the lower index.
     fn distance(&self, shard: u64, member: usize) -> u64;
 
-    /// The number of members.
+    /// Returns the number of members.
     fn members(&self) -> usize;
 
-    /// The nearest member that may take the shard.
+    /// Returns the nearest member that may take the shard.
     fn nearest(&self, shard: u64, may: impl Fn(usize) -> bool) -> Option<usize> {
         (0..self.members())
             .filter(|member| may(*member))
             .min_by_key(|member| self.distance(shard, *member))
     }
 
-    /// Whether owners are chosen among such as this; where none is left, among all.
+    /// Returns true if the member is a candidate for owning shards. If no candidate is left, all members are.
     fn owns(&self, _member: usize) -> bool {
         true
     }
 
-    /// Whether one shard is better not held by both.
+    /// Returns true if the two members should not hold the same shard.
     fn conflict(&self, one: usize, other: usize) -> bool {
         one == other
     }
 }
 
-/// The number that a shard of a namespace has for strategies.
+/// Returns the hash of a shard that strategies use.
 #[must_use]
 pub fn shard_seed(namespace: &str, shard: u32) -> u64 {
     hash::nth(hash::seed("meshkit.shard", namespace.as_bytes()), u64::from(shard))

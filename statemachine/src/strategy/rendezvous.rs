@@ -2,8 +2,9 @@
 
 use super::{Member, Strategy, hash};
 
-/// Highest random weight (Thaler and Ravishankar, 1998), with weights as the logarithmic method has them (Schindelhauer and
-/// Schomaker, "Weighted distributed hash tables", 2005): the draw is exponentially distributed with the weight as its rate.
+/// Highest random weight hashing (Thaler and Ravishankar, 1998). Weights use the logarithmic method (Schindelhauer and
+/// Schomaker, "Weighted distributed hash tables", 2005). Each draw is exponentially distributed, with the weight as its
+/// rate.
 #[derive(Debug, Clone)]
 pub struct Rendezvous {
     seeds: Vec<u64>,
@@ -12,7 +13,7 @@ pub struct Rendezvous {
 }
 
 impl Rendezvous {
-    /// Of members in the order of their ids.
+    /// Creates the strategy for members ordered by id.
     #[must_use]
     pub fn new(members: &[Member]) -> Self {
         Self {

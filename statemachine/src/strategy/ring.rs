@@ -1,26 +1,26 @@
-//! Consistent hashing: members stand at many points of a ring, a shard belongs to the first it meets going up.
+//! Consistent hashing: each member has many points on a ring, and a shard belongs to the next point in ascending order.
 
 use super::{Member, Strategy, hash};
 
-/// Points of a member of the usual weight.
+/// Number of points of a member with the default weight.
 const POINTS: u64 = 128;
-/// The most points of a member.
+/// Maximum number of points per member.
 const POINTS_MAX: u64 = 4_096;
-/// As many points are walked; beyond them every member is asked for its own nearest point.
+/// Maximum number of points to scan. After that, each member's nearest point is looked up directly.
 const STEPS_MAX: usize = 512;
 
-/// Consistent hashing with virtual nodes (Karger et al., 1997). Loads are bounded by `assign`, as Mirrokni, Thorup and
-/// Zadimoghaddam do it ("Consistent hashing with bounded loads", 2018).
+/// Consistent hashing with virtual nodes (Karger et al., 1997). `assign` bounds the loads, following Mirrokni, Thorup
+/// and Zadimoghaddam ("Consistent hashing with bounded loads", 2018).
 #[derive(Debug, Clone)]
 pub struct Ring {
-    /// Where, and whose; in order.
+    /// Each point's position and member index, sorted.
     points: Vec<(u64, u32)>,
     /// Each member's own points, in order.
     own: Vec<Vec<u64>>,
 }
 
 impl Ring {
-    /// Of members in the order of their ids.
+    /// Creates the strategy for members ordered by id.
     #[must_use]
     pub fn new(members: &[Member]) -> Self {
         let own: Vec<Vec<u64>> = members

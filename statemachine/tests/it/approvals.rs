@@ -1,4 +1,4 @@
-//! Requests that wait for a second person: who may decide, what is still the same, and what ends.
+//! Staged requests: permitted approvers, staleness and expiry.
 
 use std::sync::Arc;
 
@@ -48,7 +48,7 @@ fn label(n: u8, value: &str) -> Command {
     .into()
 }
 
-/// Peers 1 to 3, and a rule for drains.
+/// Returns a mesh with peers 1 to 3, and an approval rule for drains.
 fn world(rule: Approvers) -> World {
     let mut world = World::new();
     for n in 1..=3 {
@@ -72,7 +72,7 @@ pub fn ask(world: &mut World, actor: &str, command: Command) -> Arc<Recorded> {
     world.propose(proposal)
 }
 
-/// Has a request staged, and answers what it waits as.
+/// Stages a request and returns its id.
 pub fn stage(world: &mut World, actor: &str, command: Command) -> ApprovalId {
     match &ask(world, actor, command).unit.outcome {
         Outcome::Staged { approval, .. } => approval.clone(),
@@ -98,7 +98,7 @@ fn status(world: &World, n: u8) -> PeerStatus {
 }
 
 #[test]
-fn without_a_rule_nothing_waits() {
+fn request_without_a_rule_applies_at_once() {
     let mut world = world(Approvers::None);
     let recorded = ask(&mut world, "alice", drain(1));
     assert!(matches!(recorded.unit.outcome, Outcome::Applied { .. }));
@@ -106,7 +106,7 @@ fn without_a_rule_nothing_waits() {
 }
 
 #[test]
-fn a_request_waits_and_is_carried_out_with_its_approval() {
+fn staged_request_executes_in_the_commit_of_its_approval() {
     let mut world = world(Approvers::Operator);
     let recorded = ask(&mut world, "alice", drain(1));
     assert_eq!(
@@ -151,7 +151,7 @@ fn a_request_waits_and_is_carried_out_with_its_approval() {
 }
 
 #[test]
-fn a_request_that_would_be_refused_is_refused_and_does_not_wait() {
+fn invalid_request_is_rejected_and_not_staged() {
     let mut world = world(Approvers::Operator);
     let recorded = ask(&mut world, "alice", drain(9));
     assert!(
@@ -168,7 +168,7 @@ fn a_request_that_would_be_refused_is_refused_and_does_not_wait() {
 }
 
 #[test]
-fn what_changes_nothing_waits_for_nobody() {
+fn no_op_request_needs_no_approval() {
     let mut world = world(Approvers::None);
     world.run(drain(1)).unwrap();
     world.run(set("approvals.peers.drain", 2)).unwrap();
@@ -177,7 +177,7 @@ fn what_changes_nothing_waits_for_nobody() {
 }
 
 #[test]
-fn nobody_approves_their_own_request_and_everybody_may_take_theirs_back() {
+fn requester_cannot_approve_but_can_withdraw() {
     let mut world = world(Approvers::Operator);
     let id = stage(&mut world, "alice", drain(1));
     assert_eq!(
@@ -200,7 +200,7 @@ fn nobody_approves_their_own_request_and_everybody_may_take_theirs_back() {
 }
 
 #[test]
-fn a_rejection_of_somebody_elses_request_says_why() {
+fn rejecting_another_persons_request_requires_a_reason() {
     let mut world = world(Approvers::Operator);
     let id = stage(&mut world, "alice", drain(1));
     let mut proposal = by(&world, "bob", reject(&id, Scope::Operate));
@@ -217,7 +217,7 @@ fn a_rejection_of_somebody_elses_request_says_why() {
 }
 
 #[test]
-fn the_rule_says_what_it_takes_to_decide() {
+fn deciding_requires_the_scope_of_the_rule() {
     let mut world = world(Approvers::Admin);
     let id = stage(&mut world, "alice", drain(1));
     assert_eq!(
@@ -233,7 +233,7 @@ fn the_rule_says_what_it_takes_to_decide() {
 }
 
 #[test]
-fn two_admins_are_two_persons() {
+fn two_admins_rule_requires_distinct_approvers() {
     let mut world = world(Approvers::TwoAdmins);
     let id = stage(&mut world, "alice", drain(1));
     let first = decide(&mut world, "bob", approve(&id, Scope::Admin)).unwrap();
@@ -257,7 +257,7 @@ fn two_admins_are_two_persons() {
 }
 
 #[test]
-fn either_of_two_admins_may_say_no() {
+fn admin_can_reject_after_approving() {
     let mut world = world(Approvers::TwoAdmins);
     let id = stage(&mut world, "alice", drain(1));
     decide(&mut world, "bob", approve(&id, Scope::Admin)).unwrap();
@@ -266,7 +266,7 @@ fn either_of_two_admins_may_say_no() {
 }
 
 #[test]
-fn rules_that_become_stricter_count_for_what_waits() {
+fn tightened_rule_applies_to_pending_requests() {
     let mut world = world(Approvers::Operator);
     let id = stage(&mut world, "alice", drain(1));
     world.run(set("approvals.peers.drain", 3)).unwrap();
@@ -284,7 +284,7 @@ fn rules_that_become_stricter_count_for_what_waits() {
 }
 
 #[test]
-fn rules_that_become_laxer_do_not_count_for_what_waits() {
+fn relaxed_rule_does_not_apply_to_pending_requests() {
     let mut world = world(Approvers::Admin);
     let id = stage(&mut world, "alice", drain(1));
     let laxer = stage(&mut world, "alice", set("approvals.peers.drain", 0));
@@ -297,13 +297,13 @@ fn rules_that_become_laxer_do_not_count_for_what_waits() {
 }
 
 #[test]
-fn what_moved_makes_an_approval_stale_and_what_did_not_does_not() {
+fn only_changes_to_its_own_records_make_a_request_stale() {
     let mut world = world(Approvers::Operator);
     let (one, two) = (
         stage(&mut world, "alice", drain(1)),
         stage(&mut world, "alice", drain(2)),
     );
-    // Other records, other operations and time go on; so do the revisions that ids are made of.
+    // Unrelated records, operations, time and the revisions that ids derive from all advance.
     world.run(label(3, "r3")).unwrap();
     world.run(CordonPeer { id: peer_id(1) }.into()).unwrap();
     world.now_ms += 60_000;
@@ -315,9 +315,9 @@ fn what_moved_makes_an_approval_stale_and_what_did_not_does_not() {
     assert_eq!(status(&world, 2), PeerStatus::Draining);
 }
 
-/// What a drain would wait for is said of it, and is not what it does.
+/// A drain's progress text is not part of its effects.
 #[test]
-fn a_drain_is_the_same_whatever_it_would_wait_for() {
+fn changed_drain_detail_does_not_make_a_request_stale() {
     let mut world = shards::world(3, 12, 0, HandOff::Exclusive);
     world
         .run(set("approvals.peers.drain", Approvers::Operator as u64))
@@ -335,7 +335,7 @@ fn a_drain_is_the_same_whatever_it_would_wait_for() {
 }
 
 #[test]
-fn a_record_that_was_changed_there_and_back_is_not_the_one_that_was_seen() {
+fn reverted_change_still_makes_a_request_stale() {
     let mut world = world(Approvers::Operator);
     let id = stage(&mut world, "alice", drain(1));
     world.run(label(1, "a")).unwrap();
@@ -358,7 +358,7 @@ fn a_record_that_was_changed_there_and_back_is_not_the_one_that_was_seen() {
 }
 
 #[test]
-fn a_peer_that_was_made_anew_is_another_one() {
+fn reregistered_peer_makes_a_request_stale() {
     let mut world = world(Approvers::None);
     world.run(set("approvals.peers.deregister", 1)).unwrap();
     let remove: Command = DeregisterPeer { id: peer_id(1) }.into();
@@ -376,7 +376,7 @@ fn a_peer_that_was_made_anew_is_another_one() {
 }
 
 #[test]
-fn room_that_is_made_for_others_does_not_make_an_approval_stale() {
+fn pruning_operations_does_not_make_a_request_stale() {
     let mut world = world(Approvers::None);
     world.run(set("limits.operations", 2)).unwrap();
     for n in [1, 2] {
@@ -392,7 +392,7 @@ fn room_that_is_made_for_others_does_not_make_an_approval_stale() {
 }
 
 #[test]
-fn an_approval_runs_out_by_mesh_time() {
+fn request_expires_by_mesh_time() {
     let mut world = world(Approvers::Operator);
     let id = stage(&mut world, "alice", drain(1));
     world.now_ms += DAY_MS - 1;
@@ -415,7 +415,7 @@ fn an_approval_runs_out_by_mesh_time() {
 }
 
 #[test]
-fn what_waits_in_vain_is_ended() {
+fn expired_and_stale_requests_are_ended() {
     let mut world = world(Approvers::Operator);
     let (one, two) = (
         stage(&mut world, "alice", drain(1)),
@@ -435,12 +435,12 @@ fn what_waits_in_vain_is_ended() {
 }
 
 #[test]
-fn changing_the_rules_falls_under_the_rules_that_are_replaced() {
+fn relaxing_a_rule_requires_its_approvers() {
     let mut world = world(Approvers::TwoAdmins);
-    // Not under a rule itself: making it stricter, or something else, goes through.
+    // No rule covers settings yet, so tightening a rule or changing another setting applies at once.
     world.run(set("limits.peers", 50)).unwrap();
     world.run(set("approvals.peers.deregister", 1)).unwrap();
-    // Making it laxer takes what the strictest one asks for that it makes laxer.
+    // Relaxing rules needs the approvers of the strictest rule that is relaxed.
     let weaker = SetConfig {
         set: [("approvals.peers.deregister".to_owned(), 0)].into(),
         reset: vec!["approvals.peers.drain".to_owned()],
@@ -451,7 +451,7 @@ fn changing_the_rules_falls_under_the_rules_that_are_replaced() {
     assert_eq!(world.state.mesh.approval(&id).unwrap().approvers, Approvers::Operator);
     let id = stage(&mut world, "alice", set("approvals.peers.drain", 2));
     assert_eq!(world.state.mesh.approval(&id).unwrap().approvers, Approvers::TwoAdmins);
-    // So does going back to settings that are laxer, and back to all defaults.
+    // So does a rollback to laxer settings, or to all defaults.
     let rollback = RollbackConfig {
         to: Revision(1),
         overrides: Default::default(),
@@ -465,7 +465,7 @@ fn changing_the_rules_falls_under_the_rules_that_are_replaced() {
 }
 
 #[test]
-fn the_rule_for_settings_itself_is_no_way_round() {
+fn rule_for_settings_protects_itself() {
     let mut world = world(Approvers::None);
     world.run(set("approvals.config.set", 2)).unwrap();
     let id = stage(&mut world, "alice", set("approvals.config.set", 0));
@@ -479,12 +479,12 @@ fn the_rule_for_settings_itself_is_no_way_round() {
     assert_eq!(
         code(decide(&mut world, "bob", approve(&id, Scope::Admin))),
         "approval_stale",
-        "the settings are others now"
+        "the settings have changed"
     );
 }
 
 #[test]
-fn a_nodes_own_loops_ask_nobody() {
+fn internal_commands_need_no_approval() {
     let mut world = world(Approvers::TwoAdmins);
     let mut proposal = world.proposal(drain(1));
     proposal.origin = Origin::system("drain", NodeId(1), 0);
@@ -492,7 +492,7 @@ fn a_nodes_own_loops_ask_nobody() {
 }
 
 #[test]
-fn a_retry_is_answered_as_the_first_attempt() {
+fn retried_request_and_approval_are_replayed() {
     let mut world = world(Approvers::Operator);
     let mut request = by(&world, "alice", drain(1));
     request.origin.idempotency = key("k", 1);
@@ -526,7 +526,7 @@ fn a_retry_is_answered_as_the_first_attempt() {
 }
 
 #[test]
-fn who_asks_twice_waits_once() {
+fn duplicate_request_is_staged_once() {
     let mut world = world(Approvers::Operator);
     let id = stage(&mut world, "alice", drain(1));
     let again = ask(&mut world, "alice", drain(1));
@@ -541,18 +541,18 @@ fn who_asks_twice_waits_once() {
     assert_ne!(
         stage(&mut world, "carol", drain(1)),
         id,
-        "another person asks for themselves"
+        "another requester gets a separate request"
     );
     world.run(label(1, "x")).unwrap();
     assert_ne!(
         stage(&mut world, "alice", drain(1)),
         id,
-        "what is stale is not followed"
+        "a stale request is not reused"
     );
 }
 
 #[test]
-fn what_waits_and_what_is_kept_is_bounded() {
+fn pending_and_retained_requests_are_limited() {
     let mut world = world(Approvers::Operator);
     world.run(set("limits.approvals_pending", 2)).unwrap();
     world.run(set("limits.approvals", 2)).unwrap();
@@ -578,7 +578,7 @@ fn what_waits_and_what_is_kept_is_bounded() {
 }
 
 #[test]
-fn a_dry_run_says_who_would_have_to_agree() {
+fn dry_run_reports_required_approvers() {
     let world = world(Approvers::Admin);
     let proposal = by(&world, "alice", drain(1));
     let shown = preview(&world.state, &proposal);
@@ -598,7 +598,7 @@ fn a_dry_run_says_who_would_have_to_agree() {
 }
 
 #[test]
-fn the_effects_that_are_shown_are_those_that_come() {
+fn previewed_effects_match_executed_effects() {
     let mut world = world(Approvers::Operator);
     let id = stage(&mut world, "alice", drain(1));
     let approval = world.state.mesh.approval(&id).unwrap().clone();
@@ -616,7 +616,7 @@ fn the_effects_that_are_shown_are_those_that_come() {
 }
 
 #[test]
-fn a_condition_on_the_revision_holds_when_it_is_asked_for() {
+fn revision_precondition_is_checked_only_at_staging() {
     let mut world = world(Approvers::Operator);
     let mut request = by(&world, "alice", drain(1));
     request.conditions = Conditions {
@@ -631,9 +631,9 @@ fn a_condition_on_the_revision_holds_when_it_is_asked_for() {
     assert_eq!(status(&world, 1), PeerStatus::Draining);
 }
 
-/// Below its feature level there is no rule, no request and no command for it.
+/// Below feature level 2, approval rules, staged requests and their commands do not exist.
 #[test]
-fn below_level_2_there_is_none_of_it() {
+fn approvals_are_unavailable_below_level_2() {
     let mut world = World::at_level(1);
     world.run(register(1)).unwrap();
     let unknown = world.run(set("approvals.peers.drain", 1)).unwrap_err();

@@ -1,4 +1,5 @@
-//! Who is given shards (S11, M11): not who refuses them, nor who never answers, nor who was never heard while others are.
+//! Target selection (S11, M11): peers get no shards if they refuse moves, never respond, or send no heartbeats while
+//! others do.
 
 use std::collections::BTreeMap;
 
@@ -19,15 +20,15 @@ use crate::{
     world::{World, peer_id},
 };
 
-/// What a peer says when it is to get ready.
+/// A peer's response when it is asked to prepare.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Says {
+enum Response {
     Ready,
     Failed,
     Nothing,
 }
 
-/// A leader's controller, and how many moves it began to whom.
+/// A leader's controller, with the number of moves that it began per target.
 #[derive(Default)]
 struct Leader {
     avoid: Avoid,
@@ -35,8 +36,8 @@ struct Leader {
 }
 
 impl Leader {
-    /// One pass, and what peers answer to it: one of them as it is told, all others that they are ready.
-    fn pass(&mut self, world: &mut World, odd: &PeerId, says: Says) -> Round {
+    /// Runs one pass. The peer `odd` responds as given, and all others acknowledge.
+    fn pass(&mut self, world: &mut World, odd: &PeerId, response: Response) -> Round {
         let mesh = world.state.mesh.clone();
         self.avoid.look(&mesh, world.now_ms);
         let round = reconcile::round(&mesh, world.now_ms, &self.avoid, &Loads::default());
@@ -58,9 +59,9 @@ impl Leader {
         for shard in moving {
             let moving = shard.moving.unwrap();
             assert!(moving.operation.is_some());
-            let end = match (moving.step, says) {
-                (MoveStep::Preparing, Says::Failed) if moving.to == *odd => StepEnd::Cancelled,
-                (MoveStep::Preparing, Says::Nothing) if moving.to == *odd => continue,
+            let end = match (moving.step, response) {
+                (MoveStep::Preparing, Response::Failed) if moving.to == *odd => StepEnd::Cancelled,
+                (MoveStep::Preparing, Response::Nothing) if moving.to == *odd => continue,
                 (MoveStep::Preparing | MoveStep::Stopping, _) => StepEnd::Acknowledged,
             };
             let (id, begun, step, by) = (shard.id, moving.begun, moving.step, None);
@@ -77,9 +78,9 @@ impl Leader {
         round
     }
 
-    fn passes(&mut self, world: &mut World, odd: &PeerId, says: Says, seconds: u64) {
+    fn passes(&mut self, world: &mut World, odd: &PeerId, response: Response, seconds: u64) {
         for _ in 0..seconds * 10 {
-            self.pass(world, odd, says);
+            self.pass(world, odd, response);
         }
     }
 
@@ -103,58 +104,58 @@ fn drain(world: &mut World, peer: u8) {
 }
 
 #[test]
-fn what_a_target_refuses_goes_elsewhere_and_it_is_not_asked_again_and_again() {
+fn refused_shards_go_elsewhere_and_the_target_is_avoided() {
     let mut world = heard(4, 120, 0);
     let odd = peer_id(2);
     let had = world.state.mesh.shards_owned(&odd);
     drain(&mut world, 1);
     let mut leader = Leader::default();
-    leader.passes(&mut world, &odd, Says::Failed, 60);
+    leader.passes(&mut world, &odd, Response::Failed, 60);
     assert_eq!(world.state.mesh.seats(&peer_id(1)), 0);
     assert_eq!(world.state.mesh.shards_owned(&odd), had);
     let begun = leader.begun(&odd);
     assert!((1..=17).contains(&begun), "{begun}");
-    leader.passes(&mut world, &odd, Says::Failed, 300);
-    assert_eq!(leader.begun(&odd), begun, "nothing is left to be asked for");
+    leader.passes(&mut world, &odd, Response::Failed, 300);
+    assert_eq!(leader.begun(&odd), begun, "no further move begins");
 }
 
 #[test]
-fn where_nobody_else_is_the_only_target_is_tried_ever_less_often_and_taken_when_it_can() {
+fn only_target_is_retried_with_backoff_until_it_accepts() {
     let mut world = heard(2, 40, 0);
     let odd = peer_id(0);
     drain(&mut world, 1);
     let mut leader = Leader::default();
-    leader.passes(&mut world, &odd, Says::Failed, 600);
+    leader.passes(&mut world, &odd, Response::Failed, 600);
     let begun = leader.begun(&odd);
     assert!((1..=16 + 8).contains(&begun), "{begun}");
-    let round = leader.pass(&mut world, &odd, Says::Failed);
+    let round = leader.pass(&mut world, &odd, Response::Failed);
     assert_eq!(
         (round.stuck, round.waiting),
         (0, world.state.mesh.shards_owned(&peer_id(1)))
     );
-    leader.passes(&mut world, &odd, Says::Ready, 310);
+    leader.passes(&mut world, &odd, Response::Ready, 310);
     assert_eq!(world.state.mesh.seats(&peer_id(1)), 0);
     world.state.mesh.recount(&mut |_| true).unwrap();
 }
 
 #[test]
-fn a_target_that_never_answers_holds_up_nothing_but_one_step_and_one_shard() {
+fn unresponsive_target_delays_only_one_step_and_one_shard() {
     let mut world = heard(4, 120, 0);
     let odd = peer_id(2);
     drain(&mut world, 1);
     let mut leader = Leader::default();
-    // The time of one step, and of those that were begun before anything was known of it.
-    leader.passes(&mut world, &odd, Says::Nothing, 130);
+    // This covers the timeout of one step, and of the moves begun before the first timeout.
+    leader.passes(&mut world, &odd, Response::Nothing, 130);
     let left = world.state.mesh.shards_owned(&peer_id(1));
     assert!(left <= 1, "{left}");
-    leader.passes(&mut world, &odd, Says::Nothing, 130);
+    leader.passes(&mut world, &odd, Response::Nothing, 130);
     assert_eq!(world.state.mesh.seats(&peer_id(1)), 0);
     let begun = leader.begun(&odd);
     assert!((1..=20).contains(&begun), "{begun}");
 }
 
 #[test]
-fn who_was_never_heard_is_given_nothing_while_others_are() {
+fn peer_without_heartbeats_gets_no_shards_if_others_send_them() {
     let mut world = world(4, 120, 1, HandOff::Exclusive);
     for peer in 0..3 {
         world
@@ -177,7 +178,7 @@ fn who_was_never_heard_is_given_nothing_while_others_are() {
     });
     let (before, after) = lost.loads[&silent];
     assert_eq!(before, after);
-    // Who is still to come will be heard.
+    // A simulated new peer is assumed to send heartbeats.
     let come = played(&Scenario {
         nodes: vec![node.clone()],
         ..Scenario::default()
@@ -208,7 +209,7 @@ fn who_was_never_heard_is_given_nothing_while_others_are() {
 }
 
 #[test]
-fn copies_of_held_shards_leave_a_peer_that_is_drained_and_their_owners_stay() {
+fn drain_moves_replicas_of_held_shards_but_not_their_owners() {
     let mut world = heard(5, 100, 1);
     let going = peer_id(2);
     let copied: Vec<_> = world.state.mesh.copied_by(&going).take(2).cloned().collect();
@@ -233,7 +234,7 @@ fn copies_of_held_shards_leave_a_peer_that_is_drained_and_their_owners_stay() {
 }
 
 #[test]
-fn a_held_shard_whose_owner_is_lost_keeps_the_copy_that_is_left() {
+fn held_shard_with_a_lost_owner_keeps_its_remaining_replica() {
     let mut world = heard(6, 100, 2);
     let going = peer_id(2);
     let id = world.state.mesh.copied_by(&going).next().unwrap().clone();

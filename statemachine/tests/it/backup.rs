@@ -1,4 +1,4 @@
-//! Backups: what goes in comes out, and nothing that was changed on the way is taken for it.
+//! Backups round-trip, and any corruption is detected.
 
 use meshkit_statemachine::{
     self as sm, ClusterId, Epoch, Event, Outcome, Rejection, RestoreMesh, Revision, TimelineId,
@@ -10,11 +10,11 @@ use meshkit_statemachine::{
 use crate::world::{World, peer_id, register};
 
 fn world() -> World {
-    lived(World::new())
+    with_history(World::new())
 }
 
-/// A mesh in which something has happened.
-fn lived(mut world: World) -> World {
+/// Adds some history to a mesh.
+fn with_history(mut world: World) -> World {
     for n in 1..=5 {
         world.run(register(n)).unwrap();
     }
@@ -23,7 +23,7 @@ fn lived(mut world: World) -> World {
     world
 }
 
-/// A backup of a world, a few rows to a part.
+/// Encodes a backup with a few rows per part.
 pub fn save(world: &World) -> Vec<u8> {
     let header = Header::of(&world.state, ClusterId::new("c1").unwrap(), 5).unwrap();
     let (mut encoder, mut bytes) = Encoder::begin(header);
@@ -44,7 +44,7 @@ pub fn save(world: &World) -> Vec<u8> {
     bytes
 }
 
-/// Every part of a backup, pushed in pieces of this size.
+/// Decodes all parts of a backup, pushed in chunks of `piece` bytes.
 fn parts(bytes: &[u8], piece: usize) -> Result<(Vec<Part>, End), String> {
     let mut decoder = Decoder::new();
     let mut parts = Vec::new();
@@ -68,7 +68,7 @@ pub fn check(bytes: &[u8]) -> Result<Checked, String> {
 }
 
 #[test]
-fn a_backup_is_the_state_again() {
+fn backup_round_trips_the_state() {
     let world = world();
     let bytes = save(&world);
     assert_eq!(parts(&bytes, 1), parts(&bytes, 1 << 20));
@@ -79,7 +79,7 @@ fn a_backup_is_the_state_again() {
     assert!(contents.anchored);
     assert_eq!(contents.end.bytes as usize, bytes.len() - end_bytes(&bytes));
 
-    // The index is what the history says.
+    // The index can be rebuilt from the history.
     let mut index: Vec<_> = world.rows[&Table::History]
         .values()
         .flat_map(|row| index_rows(row).unwrap())
@@ -89,7 +89,7 @@ fn a_backup_is_the_state_again() {
     assert_eq!(index, stored);
 }
 
-/// How long the last part is.
+/// Returns the length of the last part.
 fn end_bytes(bytes: &[u8]) -> usize {
     let mut at = sm::backup::MAGIC.len();
     loop {
@@ -102,18 +102,18 @@ fn end_bytes(bytes: &[u8]) -> usize {
     }
 }
 
-/// The file itself, as feature level 2 has it, for programs that have to read it ever after.
+/// Pins the file format of feature level 2, which all later releases must read.
 #[test]
-fn the_file_is_pinned() {
+fn backup_file_matches_golden_bytes() {
     let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/mesh.backup");
-    let bytes = save(&lived(World::at_level(2)));
+    let bytes = save(&with_history(World::at_level(2)));
     let golden = std::fs::read(&path).unwrap_or_default();
     assert!(golden == bytes, "{} differs: an encoding changed", path.display());
     assert_eq!(check(&golden).unwrap().contents.peers, 4);
 }
 
 #[test]
-fn every_flipped_bit_and_every_cut_is_found_and_named() {
+fn every_bit_flip_and_truncation_is_detected_and_located() {
     let bytes = save(&world());
     for at in 0..bytes.len() {
         let mut bad = bytes.clone();
@@ -124,7 +124,7 @@ fn every_flipped_bit_and_every_cut_is_found_and_named() {
             .nth(1)
             .and_then(|rest| rest.split(':').next()?.parse().ok())
             .unwrap_or_else(|| panic!("byte {at}: {damage}"));
-        // The part that it names has the byte in it, or (where a length was hit) begins before it.
+        // The reported part contains the byte, or begins before it if a length field was hit.
         assert!(place <= at, "byte {at} was flipped: {damage}");
     }
     for length in 0..bytes.len() {
@@ -136,18 +136,18 @@ fn every_flipped_bit_and_every_cut_is_found_and_named() {
 }
 
 #[test]
-fn parts_of_two_backups_do_not_make_one() {
+fn mixed_parts_of_two_backups_are_rejected() {
     let (first, mut later) = (world(), world());
     later.run(register(9)).unwrap();
     let (one, two) = (save(&first), save(&later));
-    // Same header length: the rest of one behind the header of the other.
+    // The headers have equal length, so join one backup's header with the other's rest.
     let header = sm::backup::MAGIC.len() + 12 + u32::from_be_bytes(one[16..20].try_into().unwrap()) as usize;
     let mixed = [&one[..header], &two[header..]].concat();
     assert!(parts(&mixed, 4096).unwrap_err().contains("checksum"));
 }
 
 #[test]
-fn rows_that_do_not_hold_together_are_found_though_the_file_is_whole() {
+fn inconsistent_rows_are_detected_despite_valid_checksums() {
     let lost = |table: Table, which: usize| {
         let mut world = world();
         let key = world.rows[&table].keys().nth(which).unwrap().clone();
@@ -193,7 +193,7 @@ fn restore(world: &mut World, cluster: &str, timeline: u128) -> Result<Vec<Event
 }
 
 #[test]
-fn a_restored_mesh_goes_on_on_its_own_timeline() {
+fn restored_mesh_continues_on_a_new_timeline() {
     let mut world = world();
     let before = world.state.mesh.position();
     let events = restore(&mut world, "c2", 77).unwrap();
@@ -218,13 +218,13 @@ fn a_restored_mesh_goes_on_on_its_own_timeline() {
         mesh.version_vector()
             .any(|(id, epoch, _)| id.as_str() == "c2" && epoch == Epoch(2))
     );
-    // A record that changes from here on has an ETag of the new timeline, and the next command follows.
+    // The next command continues the new timeline, and changed records get ETags on it.
     world.run(register(8)).unwrap();
     assert_eq!(
         world.state.mesh.meta(Kind::Peer, "p8").unwrap().changed.timeline,
         TimelineId(77)
     );
-    // And it can be backed up and checked in turn, over the fork.
+    // A backup that spans the fork verifies too.
     assert_eq!(check(&save(&world)).unwrap().contents.header.epoch, Epoch(2));
 }
 

@@ -1,4 +1,4 @@
-//! M1: descriptors, settings and the floor of history: rules and refusals.
+//! M1: rules and rejections for cluster descriptors, settings and the history floor.
 
 use meshkit_statemachine::{
     ApplyCluster, ClusterId, Command, DemoteCluster, Event, Outcome, PromoteCluster, Rejection, Revision,
@@ -90,7 +90,7 @@ fn a_descriptor_without_owners_or_out_of_range_is_refused() {
 }
 
 #[test]
-fn promoting_and_demoting_say_what_is_missing() {
+fn promote_and_demote_rejections_name_the_missing_precondition() {
     let mut world = World::new();
     world.run(apply("eu", spec(), None)).unwrap();
     let promote = |name: &str| Command::from(PromoteCluster { id: id(name) });
@@ -115,7 +115,7 @@ fn set(pairs: &[(&str, u64)], reset: &[&str]) -> Command {
 }
 
 #[test]
-fn settings_take_effect_at_once_and_go_back() {
+fn settings_apply_at_once_and_can_be_rolled_back() {
     let mut world = World::new();
     world
         .run(set(&[("limits.peers", 1), ("limits.clusters", 2)], &[]))
@@ -135,12 +135,12 @@ fn settings_take_effect_at_once_and_go_back() {
     let config = world.state.mesh.config().unwrap();
     assert_eq!((&config.overrides, config.rollback_of), (&was, Some(first)));
     assert_eq!(config.meta.version, 4, "a rollback is a new version");
-    // What is as by default is not stored, so nothing changes here.
+    // Default values are not stored, so this changes nothing.
     let unchanged = world.run(set(&[("limits.operations", 10_000)], &["limits.operations_running"]));
     assert!(unchanged.unwrap().unit.changes().is_empty());
 }
 
-/// A release that knows more settings, or called them otherwise, stored this one.
+/// A release with more settings, or with other names for them, stored this one.
 #[test]
 fn setting_that_this_release_does_not_know_is_kept_until_it_is_reset() {
     let retired = "limits.retired";
@@ -163,7 +163,7 @@ fn setting_that_this_release_does_not_know_is_kept_until_it_is_reset() {
     assert!(world.state.mesh.settings().unknown.is_empty());
     assert_eq!(code(&mut world, set(&[], &[retired])), "invalid_argument");
 
-    // A rule on approvals that is not understood is asked for, also to let go of it.
+    // An unknown approval rule is enforced, even for resetting that rule.
     let rule = "approvals.peers.retire";
     let mut world = World::with(unknown(rule, 2));
     let proposal = world.proposal(set(&[], &[rule]));
@@ -172,7 +172,7 @@ fn setting_that_this_release_does_not_know_is_kept_until_it_is_reset() {
 }
 
 #[test]
-fn settings_that_are_unknown_or_out_of_range_are_refused_whole() {
+fn one_invalid_setting_rejects_the_whole_change() {
     let mut world = World::new();
     let before = world.state.mesh.config().cloned();
     for (pairs, reset) in [
@@ -211,7 +211,7 @@ mod history {
         world.state.mesh.floor().0
     }
 
-    /// Ten revisions, signed at the third and the sixth.
+    /// Returns a mesh with ten revisions, and checkpoints at the third and the sixth.
     fn signed() -> World {
         let mut world = World::new();
         (1..6).for_each(|n| drop(world.run(register(n)).unwrap()));
@@ -246,7 +246,7 @@ mod history {
     }
 
     #[test]
-    fn what_is_below_the_floor_decides_nothing() {
+    fn revisions_below_the_floor_do_not_affect_decisions() {
         let mut world = signed();
         world.now_ms += 900_000;
         let late = |revision| {
@@ -262,7 +262,7 @@ mod history {
         let command = compact(&world, 7);
         world.run(command).unwrap();
         assert_eq!(floor(&world), 7);
-        // A node that was restarted has not got that row; one that was not still has it in memory.
+        // A restarted node lacks that row, while a running one still has it in memory.
         let mut restarted = world.clone();
         restarted.state = world.reload();
         for (revision, expected) in [(5, Some("checkpoint_stale")), (7, None)] {

@@ -1,5 +1,5 @@
-//! Drains on terms, and of several peers at once (M5, M11): never more at a time than was said, and whatever ends them
-//! leaves every peer in a status that somebody meant.
+//! Drains with deadlines or force, and multi-peer drains (M5, M11). The concurrency limit always holds, and every way
+//! of ending a drain leaves each peer in an intended status.
 
 use meshkit_statemachine::{
     AdvanceDrain, AdvanceDrainPeers, CancelOperation, ClusterId, Command, CordonPeer, DeregisterPeer, DrainPeer,
@@ -31,7 +31,7 @@ fn many(at_once: u32, deadline_ms: Option<u64>, forced: bool) -> DrainPeers {
     }
 }
 
-/// A peer that the selector does not select, so that its cluster keeps one.
+/// Registers a peer outside the selector, so that its cluster keeps an active peer.
 fn spare(cluster: &str) -> Command {
     let spec = PeerSpec {
         cluster: ClusterId::new(cluster).unwrap(),
@@ -84,7 +84,8 @@ fn advance(operation: &Operation) -> Command {
     .into()
 }
 
-/// What the controller would propose now, oldest operation first. Where the peers own nothing every drain is ready.
+/// Returns the commands that the controller would propose now, oldest operation first. A drain is ready if its peer
+/// owns nothing.
 fn due(world: &World) -> Vec<Command> {
     let mesh = &world.state.mesh;
     let mut due = Vec::new();
@@ -104,14 +105,14 @@ fn due(world: &World) -> Vec<Command> {
     due
 }
 
-/// How many drains the operation has under way.
+/// Returns the number of the operation's running drains.
 fn draining(world: &World, id: &OperationId) -> usize {
     let of_it = |operation: &&Operation| operation.terms.parent.as_ref() == Some(id);
     world.state.mesh.running().filter(of_it).count()
 }
 
 #[test]
-fn a_deadline_returns_the_peer_and_says_what_is_left() {
+fn missed_deadline_restores_the_peer_and_reports_remaining_shards() {
     let mut world = world(2);
     world.run(CordonPeer { id: peer_id(2) }.into()).unwrap();
     for (n, before) in [(1, PeerStatus::Active), (2, PeerStatus::Cordoned)] {
@@ -122,7 +123,7 @@ fn a_deadline_returns_the_peer_and_says_what_is_left() {
             (deadline.mesh_ms, deadline.wall_ms),
             (world.now_ms + 5_000, world.now_ms + 5_000)
         );
-        assert!(!operation.detail.is_empty(), "it says what it waits for");
+        assert!(!operation.detail.is_empty(), "the detail describes the wait");
         assert_eq!(operation.terms.waiting_since_wall_ms, Some(world.now_ms));
         world.now_ms += 4_999;
         let expire = || {
@@ -152,7 +153,7 @@ fn a_deadline_returns_the_peer_and_says_what_is_left() {
 }
 
 #[test]
-fn a_drain_that_runs_can_be_given_other_terms() {
+fn terms_of_a_running_drain_can_be_changed() {
     let mut world = world(1);
     world.run(DrainPeer { id: peer_id(1) }.into()).unwrap();
     let id = newest(&world).id;
@@ -212,7 +213,7 @@ fn enough_peers_stay_active() {
 }
 
 #[test]
-fn selections_are_held_to_their_rules() {
+fn invalid_selections_are_rejected() {
     let mut world = world(3);
     let code = |world: &mut World, command: DrainPeers| world.run(command.into()).unwrap_err();
     let with = |change: fn(&mut DrainPeers)| {
@@ -248,7 +249,7 @@ fn selections_are_held_to_their_rules() {
     );
     assert_eq!(changed.code(), "selection_changed");
     assert!(changed.detail().contains("p3"), "{}", changed.detail());
-    // Without the spare nobody would be left.
+    // Without the spare, no active peer would remain.
     world
         .run(
             DeregisterPeer {
@@ -289,7 +290,7 @@ fn peers_that_another_operation_is_about_to_drain_do_not_count_as_active() {
 }
 
 #[test]
-fn several_are_drained_a_few_at_a_time_in_the_name_of_who_asked() {
+fn multi_peer_drain_limits_concurrency_and_keeps_the_requester() {
     let mut world = world(5);
     world.run(CordonPeer { id: peer_id(4) }.into()).unwrap();
     let mut proposal = world.proposal(many(2, None, false).into());
@@ -335,11 +336,11 @@ fn several_are_drained_a_few_at_a_time_in_the_name_of_who_asked() {
 }
 
 #[test]
-fn what_others_do_meanwhile_is_noticed() {
+fn multi_peer_drain_tracks_concurrent_changes() {
     let mut world = world(5);
     world.run(many(1, None, false).into()).unwrap();
     let id = newest(&world).id;
-    // Somebody else drains p1; p2 goes away; p4's drain is taken back while it runs.
+    // Another request drains p1, p2 is deregistered, and p4's running drain is cancelled.
     world.run(DrainPeer { id: peer_id(1) }.into()).unwrap();
     let foreign = newest(&world).id;
     world.run(DeregisterPeer { id: peer_id(2) }.into()).unwrap();
@@ -365,7 +366,7 @@ fn what_others_do_meanwhile_is_noticed() {
 }
 
 #[test]
-fn a_cluster_that_shrinks_meanwhile_holds_the_rest_up_until_it_grows() {
+fn multi_peer_drain_waits_while_its_cluster_has_too_few_active_peers() {
     let mut world = world(2);
     world.run(many(2, Some(60_000), false).into()).unwrap();
     let id = newest(&world).id;
@@ -422,10 +423,10 @@ fn act() -> impl Strategy<Value = Act> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
-    /// At no time are more drains of one operation under way than it may have, nor is a cluster without an active peer;
-    /// wherever it is ended, by request or by its deadline, no peer stays draining on its account.
+    /// An operation never exceeds its concurrency limit, and no cluster loses its last active peer. After a
+    /// cancellation or a missed deadline, no peer is still draining for that operation.
     #[test]
-    fn however_it_ends_every_peer_is_as_somebody_meant(
+    fn multi_peer_drain_always_leaves_peers_in_an_intended_status(
         acts in prop::collection::vec((act(), any::<prop::sample::Index>()), 0..40),
         at_once in 1_u32..4,
         by_deadline in any::<bool>(),
@@ -475,14 +476,14 @@ proptest! {
         prop_assert!(several.peers.iter().all(|one| one.state.is_settled()));
         prop_assert_eq!(ended.done as usize, several.count(SelectedState::Drained));
         for peer in world.state.mesh.peers_after(None) {
-            // Who is draining is so on somebody else's account, by an operation that runs.
+            // Any peer that is still draining belongs to another running operation.
             if peer.status == PeerStatus::Draining {
                 let other = get(&world, peer.operation.as_ref().unwrap());
                 prop_assert!(other.state == OperationState::Running && other.terms.parent.is_none());
             }
         }
         for n in drained {
-            prop_assert_eq!(status(&world, n), PeerStatus::Drained, "what is drained stays so");
+            prop_assert_eq!(status(&world, n), PeerStatus::Drained, "a drained peer stays drained");
         }
         prop_assert_eq!(world.reload().head_row(), world.state.head_row());
     }

@@ -1,5 +1,5 @@
-//! Golden bytes of everything that is stored: what a feature level writes must be readable for ever. The files of released
-//! levels are never written again.
+//! Golden bytes of everything that is stored. Data written at any feature level must stay readable forever. The files
+//! of released levels are never regenerated.
 
 use std::{fmt::Write as _, fs, path::PathBuf};
 
@@ -21,7 +21,7 @@ pub fn hex(bytes: &[u8]) -> String {
     })
 }
 
-/// Files that a release has fixed.
+/// Golden files that a release has frozen.
 const RELEASED: [&str; 5] = [
     "level-1.txt",
     "level-2.txt",
@@ -30,7 +30,7 @@ const RELEASED: [&str; 5] = [
     "texts-rejections.txt",
 ];
 
-/// Compares with the golden file; `MESHKIT_BLESS=1` writes it, unless a release has fixed it.
+/// Compares with the golden file. `MESHKIT_BLESS=1` rewrites it, unless a release has frozen it.
 pub fn golden(name: &str, text: &str) {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR"))
         .join("tests/golden")
@@ -46,7 +46,7 @@ pub fn golden(name: &str, text: &str) {
     );
 }
 
-/// Every entry that was proposed, then what it left behind.
+/// Records every proposed entry, and then the resulting rows.
 struct Transcript {
     world: World,
     text: String,
@@ -77,7 +77,7 @@ impl Transcript {
         self.world.propose(proposal).unit.outcome.clone()
     }
 
-    /// What every level can do.
+    /// Runs the commands that every level supports.
     fn basics(&mut self) {
         self.propose(register(1), "", None);
         let patch = PatchPeer {
@@ -129,13 +129,13 @@ impl Transcript {
     }
 }
 
-/// What a mesh of level 1 writes, which programs of level 1 read, whichever program writes it.
+/// At level 1, every release must write bytes that level 1 releases can read.
 #[test]
 fn level_1() {
     let mut transcript = Transcript::at_level(1);
     transcript.basics();
     let peer = transcript.world.state.mesh.peer(&peer_id(1)).unwrap();
-    assert_eq!(peer.status_reason, "", "level 1 has no place for it");
+    assert_eq!(peer.status_reason, "", "level 1 stores no reason");
     transcript.golden("level-1.txt");
 }
 
@@ -183,7 +183,7 @@ mod level_2 {
         transcript.golden("level-2.txt");
     }
 
-    /// A namespace with a shard of every status, a move at every step, one that is reshaped, and one that is taken away.
+    /// Covers shards in every status, moves at every step, a reshape and a deletion of a namespace.
     fn shards(transcript: &mut Transcript) {
         for peer in 5..=7 {
             transcript.propose(register(peer), "", None);
@@ -290,7 +290,7 @@ mod level_2 {
             &|| true,
         )
         .unwrap();
-        // Written out: where a planner would send them is no matter of encodings, and it may think otherwise one day.
+        // The owners are hard-coded, so that a change of the planner does not change the encoding test.
         target.owners = vec![2, 4, 0, 3, 1];
         let moved_permille_max = Some(1_000);
         let reshaping = ReshapeNamespace {
@@ -317,7 +317,7 @@ mod level_2 {
         transcript.propose(DeleteNamespace { id, forced }.into(), "old", None);
     }
 
-    /// Three sessions, of which one is ended, and then all others of their subject.
+    /// Begins three sessions, ends one, and then ends all others of their subject.
     fn sessions(transcript: &mut Transcript) {
         let expires_ms = transcript.world.now_ms + 60_000;
         let begin = |n| BeginSession {
@@ -342,7 +342,7 @@ mod level_2 {
         transcript.propose(begin(4).into(), "", None);
     }
 
-    /// A drain on terms, one of several peers that goes on, and one whose deadline passes.
+    /// Covers a drain with terms, a running multi-peer drain, and a drain that misses its deadline.
     fn drains(transcript: &mut Transcript) {
         transcript.propose(register(3), "", None);
         transcript.propose(register(4), "", None);
@@ -385,7 +385,7 @@ mod level_2 {
         transcript.propose(ExpireDrain { operation }.into(), "", None);
     }
 
-    /// One request that is approved, one that is rejected, one that is ended, and one that waits.
+    /// Covers an approved, a rejected, an ended and a pending request.
     fn approvals(transcript: &mut Transcript) {
         transcript.propose(register(2), "", None);
         let rule = SetConfig {
@@ -415,9 +415,9 @@ mod level_2 {
         stage(transcript, "bob");
     }
 
-    /// From the very next command on a raised mesh does what the new level does, and before it nothing of that.
+    /// The new level's behaviour starts exactly with the command after the raise.
     #[test]
-    fn behaviour_changes_where_the_level_is_raised() {
+    fn behaviour_changes_exactly_when_the_level_is_raised() {
         let mut world = World::at_level(1);
         world.run(register(1)).unwrap();
         world.run(register(2)).unwrap();
@@ -456,7 +456,7 @@ mod level_2 {
         }
     }
 
-    /// Quotes mean something in selectors from level 3 on.
+    /// Quotes are selector syntax from level 3 on.
     #[test]
     fn namespace_selects_the_same_peers_after_the_level_is_raised() {
         let mut world = World::at_level(2);
@@ -479,7 +479,7 @@ mod level_2 {
         assert_eq!(world.reload().head_row(), world.state.head_row());
     }
 
-    /// The released program, which runs beside this one, names 2: the rejection is part of what both hash.
+    /// The released build, which may run beside this one, names level 2. Both hash the rejection.
     #[test]
     fn lowering_a_released_level_is_rejected_in_the_released_words() {
         let mut world = World::at_level(2);

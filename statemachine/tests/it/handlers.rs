@@ -1,4 +1,4 @@
-//! M1, M2, M5: each verb, its refusals, and what it leaves alone.
+//! M1, M2, M5: the effects and rejections of each command.
 
 use meshkit_statemachine::{
     AdvanceDrain, Answer, CancelOperation, CheckpointAudit, Command, Conditions, CordonPeer, DeregisterPeer, DrainPeer,
@@ -59,7 +59,7 @@ fn a_drain_runs_step_by_step_to_its_end() {
         assert_eq!(refused.code(), "peer_draining");
         assert!(refused.hint().contains("undrain"));
     }
-    // A second drain follows the first.
+    // A second drain request joins the first.
     assert!(world.run(drain(1)).unwrap().unit.changes().is_empty());
     let advance = |step| {
         Command::from(AdvanceDrain {
@@ -103,7 +103,7 @@ fn a_drain_runs_step_by_step_to_its_end() {
 }
 
 #[test]
-fn cancelling_and_undraining_are_the_same() {
+fn cancel_and_undrain_have_the_same_effect() {
     let mut by_cancel = World::new();
     by_cancel.run(register(1)).unwrap();
     by_cancel.run(drain(1)).unwrap();
@@ -150,7 +150,7 @@ fn registering_checks_duplicates_and_quota() {
 }
 
 #[test]
-fn patches_touch_only_what_they_name() {
+fn patch_changes_only_the_named_keys() {
     let mut world = World::new();
     world.run(register(1)).unwrap();
     let patch = |labels: &[(&str, &str)], remove: &[&str]| {
@@ -184,7 +184,7 @@ fn patches_touch_only_what_they_name() {
 }
 
 #[test]
-fn what_was_registered_can_be_changed() {
+fn peer_spec_can_be_patched() {
     let mut world = World::new();
     world.run(register(1)).unwrap();
     let attributes = || PatchPeer {
@@ -212,7 +212,7 @@ fn what_was_registered_can_be_changed() {
     let mut expected = before.clone();
     expected.labels.insert("tier", "x");
     expected.weight = 300;
-    assert_eq!(spec(&world), expected, "what is not given stays");
+    assert_eq!(spec(&world), expected, "omitted fields keep their values");
     let moved = PatchPeerSpec {
         role: Some("gateway".into()),
         region: Some(String::new()),
@@ -307,7 +307,7 @@ fn conditions_are_checked_before_rules() {
 }
 
 #[test]
-fn a_retry_with_its_key_is_answered_and_not_applied() {
+fn retry_with_the_same_key_is_replayed_and_not_applied() {
     let mut world = World::new();
     world.run(register(1)).unwrap();
     let mut proposal = world.proposal(cordon(1));
@@ -336,7 +336,7 @@ fn a_retry_with_its_key_is_answered_and_not_applied() {
     let first = &world.propose(proposal).unit.outcome;
     assert!(
         matches!(first, Outcome::Applied { .. }),
-        "the refused key stands for no other"
+        "the rejected key does not collide with its prefix"
     );
 }
 
@@ -356,7 +356,7 @@ fn ended_operations_make_room_for_new_ones() {
         assert!(world.state.mesh.operation_count() <= 3);
     }
     let still = world.state.mesh.operation(&kept);
-    assert!(still.is_some(), "what runs is never taken away");
+    assert!(still.is_some(), "running operations are never pruned");
     assert_eq!(world.reload().mesh.digest(), world.state.mesh.digest());
 }
 
@@ -376,7 +376,7 @@ fn non_retryable_rejections_are_remembered() {
 }
 
 #[test]
-fn nothing_happens_before_the_mesh_is_initialized() {
+fn commands_are_refused_before_initialization() {
     let mut world = World::default();
     let proposal = world.proposal(register(1));
     let answer = world.apply(&Entry::Command(Box::new(proposal)));
@@ -433,14 +433,14 @@ fn the_cluster_partition_takes_no_revision_and_stays_out_of_the_digest() {
     assert_eq!(world.state.cluster.audit_head(), head);
     assert_eq!(world.reload().cluster.audit_head(), head);
     assert!(world.reload().cluster.is_removed(NodeId(3)));
-    // A row that goes missing is found: the chain says that it was there.
+    // A missing row is detected, because the audit chain records it.
     let lost = world.rows[&Table::Cluster].keys().next_back().unwrap().clone();
     world.rows.get_mut(&Table::Cluster).unwrap().remove(&lost);
     assert_eq!(world.try_reload().err(), Some(LoadError::Cluster));
 }
 
 #[test]
-fn a_directory_made_anew_is_not_corrupt_and_nothing_else_is_forgotten() {
+fn recreated_directory_clears_only_the_corrupt_alarm() {
     let mut world = World::new();
     let alarm = |node, kind| cluster::Command::RaiseAlarm {
         stamp: Default::default(),
@@ -470,13 +470,13 @@ fn a_directory_made_anew_is_not_corrupt_and_nothing_else_is_forgotten() {
             world.apply(&Entry::Cluster(alarm(node, kind)));
         }
     }
-    // Started again on the same rows: still what it was.
+    // A restart on the same directory keeps the alarm.
     world.apply(&Entry::Cluster(describe(7, 2)));
     assert!(world.state.cluster.has_alarm(NodeId(2), cluster::AlarmKind::Corrupt));
     world.apply(&Entry::Cluster(describe(8, 1)));
     assert!(!world.state.cluster.has_alarm(NodeId(2), cluster::AlarmKind::Corrupt));
     assert_eq!(world.state.cluster.alarms().count(), 5);
-    // The row is gone too, and the chain knows why.
+    // The row is deleted too, consistently with the audit chain.
     assert_eq!(world.reload().cluster.alarms().count(), 5);
 }
 
@@ -489,12 +489,12 @@ fn reasons_and_tickets_have_limits() {
     assert!(matches!(&recorded.unit.outcome, Outcome::Rejected(rejection) if rejection.code() == "invalid_argument"));
     assert!(
         recorded.unit.origin.reason.len() <= 1024,
-        "what is recorded is bounded too"
+        "the recorded origin is bounded too"
     );
 }
 
 #[test]
-fn a_lost_end_of_history_is_found() {
+fn missing_newest_history_row_is_detected() {
     let mut world = World::new();
     world.run(register(1)).unwrap();
     world.rows.get_mut(&Table::History).unwrap().pop_last();

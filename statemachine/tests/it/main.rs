@@ -1,4 +1,4 @@
-//! Tests of the state machine from outside, by requirement number (shared wording: docs/architecture.md).
+//! Integration tests of the state machine, by requirement number (terminology: docs/architecture.md).
 
 #![allow(clippy::unwrap_used, clippy::expect_used, missing_docs)]
 

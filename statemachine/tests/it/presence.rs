@@ -1,4 +1,4 @@
-//! What every node can tell of the peers from the state alone: how they are seen, and what hangs on those that are silent.
+//! The census that every node derives from the state alone: peer health, and the shards of silent peers.
 
 use meshkit_statemachine::{
     DrainPeer,
@@ -21,7 +21,7 @@ fn owned(world: &World, peers: impl IntoIterator<Item = u8>) -> u64 {
 }
 
 #[test]
-fn where_no_peer_ever_spoke_silence_says_nothing() {
+fn silence_is_ignored_if_no_peer_sends_heartbeats() {
     let world = world(4, 40, 0, HandOff::Exclusive);
     let found = census(&world);
     let expected = Census {
@@ -32,7 +32,7 @@ fn where_no_peer_ever_spoke_silence_says_nothing() {
 }
 
 #[test]
-fn shards_of_whoever_is_not_heard_while_others_are_count_as_those_of_silent_peers() {
+fn peer_without_heartbeats_counts_as_silent_if_others_send_them() {
     let mut world = world(4, 40, 0, HandOff::Exclusive);
     let seen = |world: &mut World, peer: u8, from, to| world.run(observe(&peer_id(peer), from, to)).unwrap();
     for peer in 0..3 {
@@ -56,13 +56,13 @@ fn shards_of_whoever_is_not_heard_while_others_are_count_as_those_of_silent_peer
 }
 
 #[test]
-fn a_mass_silence_is_seen_on_every_node_and_leaves_out_whoever_is_drained() {
+fn census_detects_mass_silence_and_excludes_drained_peers() {
     let mut world = world(5, 40, 0, HandOff::Exclusive);
     let seen = |world: &mut World, peer: u8, from, to| world.run(observe(&peer_id(peer), from, to)).unwrap();
     for peer in 0..5 {
         seen(&mut world, peer, Health::Unknown, Health::Alive);
     }
-    // One alone never is.
+    // A single silent peer is never mass silence.
     seen(&mut world, 0, Health::Alive, Health::Suspect);
     assert_eq!(census(&world).mass_silence, None);
     for peer in 1..3 {
@@ -74,7 +74,7 @@ fn a_mass_silence_is_seen_on_every_node_and_leaves_out_whoever_is_drained() {
     world.run(DrainPeer { id: peer_id(1) }.into()).unwrap();
     let found = census(&world);
     assert_eq!((found.mass_silence, found.suspect), (None, 3));
-    // Who leads goes by what it hears, whatever the state says of it yet.
+    // The leader uses its own heartbeats, even if the replicated state lags.
     let heard = Some(MassSilence { silent: 2, of: 3 });
     assert_eq!(found.heard(true, heard).mass_silence, heard);
     assert_eq!(found.heard(false, heard).mass_silence, None);

@@ -1,4 +1,5 @@
-//! Properties over random histories: one door, dry run, retries, rebuilding elsewhere (M2, M6, F1, X1).
+//! Properties over random histories: determinism, dry runs, retries, and rebuilding in another cluster (M2, M6, F1,
+//! X1).
 
 use meshkit_statemachine::{
     AdvanceDrain, Answer, ApplyCluster, BeginSession, CancelOperation, ClusterId, Command, CordonPeer, DemoteCluster,
@@ -33,24 +34,24 @@ pub enum Step {
     Demote(u8),
     Set(&'static str, u64),
     Reset(&'static str),
-    /// Goes back to what was set at the n-th last revision.
+    /// Rolls the settings back to the n-th last revision.
     Rollback(u8),
     /// Signs the chain at the n-th last revision.
     Checkpoint(u8),
-    /// Lets go of what is before the n-th last revision.
+    /// Compacts the history before the n-th last revision.
     Compact(u8),
-    /// Goes on in another cluster, or in the same, on a timeline of its own.
+    /// Continues on a new timeline, in another cluster or in the same one.
     Restore(u8),
     Recover,
     NoteBackup,
     Wait(u32),
-    /// Decides the oldest request that waits, in somebody's name.
+    /// Decides the oldest pending request as the given actor.
     Decide(&'static str, bool),
-    /// Ends requests that wait in vain.
+    /// Ends expired and stale requests.
     EndStaged,
-    /// Has one of some browsers act for somebody.
+    /// Begins one of several browser sessions.
     BeginSession(u8),
-    /// Ends that of one of them, or all.
+    /// Ends one of the sessions, or all.
     EndSessions(Option<u8>),
     Revoke,
     LiftRevocation,
@@ -58,7 +59,7 @@ pub enum Step {
     Plan(PlanStep),
 }
 
-/// Values within range, which make a mesh smaller than what is in it, and one that is out of range.
+/// Valid values, including limits below the mesh's current usage, and one value that is out of range.
 const SETTINGS: [(&str, u64); 8] = [
     ("limits.peers", 2),
     ("limits.operations", 1),
@@ -135,13 +136,13 @@ fn cluster_id(n: u8) -> ClusterId {
     ClusterId::new(&format!("c{n}")).unwrap()
 }
 
-/// The revision that is so many before the newest, as far back as history is kept.
+/// Returns the revision `n` before the newest, but not below the floor.
 fn back(world: &World, n: u8) -> Revision {
     let head = world.state.mesh.position().revision;
     Revision(head.0.saturating_sub(u64::from(n)).max(1))
 }
 
-/// One that no earlier step has begun.
+/// Returns a timeline id that no earlier step has used.
 fn next_timeline(world: &World) -> TimelineId {
     TimelineId(1000 + u128::from(world.state.mesh.position().revision.0))
 }
@@ -277,7 +278,7 @@ pub fn command(step: &Step, world: &World) -> Option<Command> {
     })
 }
 
-/// Plays steps; `each` sees every proposal before it is applied and the world after it.
+/// Runs the steps. `each` sees every proposal before it is applied, and the world after it.
 fn play(
     steps: &[(Step, Option<u8>)],
     mut each: impl FnMut(&State, &Proposal, &World, &Recorded),
@@ -315,19 +316,19 @@ fn units(world: &World) -> Vec<Recorded> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
-    /// What a dry run shows is what apply looked at: a refusal by a rule is the one check that failed, the last; what is
-    /// applied passed all; and no check is made that the command does not say it makes.
+    /// A dry run shows the checks that apply makes. A rejection by a rule is the last check and the only failed one. An
+    /// applied command passed all checks. A command makes only the checks that it declares.
     #[test]
-    fn a_refusal_is_the_check_that_failed(steps in prop::collection::vec(step(), 1..64)) {
+    fn rejection_matches_the_failed_check(steps in prop::collection::vec(step(), 1..64)) {
         play(&steps, |before, proposal, _, recorded| {
             let seen = preview(before, proposal);
             let Answer::Recorded(again) = &seen.answer else { panic!("{:?}", seen.answer) };
-            // What waits for somebody to agree is shown as it would be afterwards.
+            // The preview of a staged request shows its effects after approval.
             if !matches!(recorded.unit.outcome, Outcome::Staged { .. }) {
-                assert_eq!(again.unit, recorded.unit, "looking changes nothing");
+                assert_eq!(again.unit, recorded.unit, "collecting checks does not change the unit");
             }
             if proposal.command.handler().action() == "approvals.approve" {
-                // The checks of the request that is approved are made as well.
+                // The checks of the approved request are made as well.
                 return;
             }
             let rules = proposal.command.handler().rules();
@@ -356,7 +357,7 @@ proptest! {
             let digest = before.mesh.digest();
             let Answer::Recorded(preview) = dry_run(before, proposal) else { panic!() };
             match &recorded.unit.outcome {
-                // What it will do is shown, not that it waits.
+                // The dry run shows the request's effects, not its staging.
                 Outcome::Staged { .. } => assert!(matches!(preview.unit.outcome, Outcome::Applied { .. })),
                 Outcome::Applied { .. } | Outcome::Rejected(_) | Outcome::Replayed { .. } => {
                     assert_eq!(&*preview, recorded);
@@ -367,7 +368,7 @@ proptest! {
     }
 
     #[test]
-    fn a_state_read_back_at_any_point_goes_on_alike(
+    fn reloaded_state_continues_identically(
         steps in prop::collection::vec(step(), 1..96),
         cut in any::<prop::sample::Index>(),
     ) {
@@ -388,16 +389,16 @@ proptest! {
     }
 
     #[test]
-    fn a_backup_at_any_point_is_the_state(steps in prop::collection::vec(step(), 1..96)) {
+    fn backup_at_any_point_round_trips_the_state(steps in prop::collection::vec(step(), 1..96)) {
         let (world, _) = play(&steps, |_, _, _, _| {});
         let checked = backup::check(&backup::save(&world)).unwrap();
         prop_assert_eq!(checked.state.mesh.digest(), world.state.mesh.digest());
         let mesh = &world.state.mesh;
         prop_assert_eq!(checked.contents.header.epoch, mesh.epoch());
         prop_assert_eq!(checked.contents.first_revision, mesh.floor());
-        // Whatever the floor: it is the first revision, or follows what was signed.
+        // The floor is always the first revision, or follows a checkpoint.
         prop_assert!(checked.contents.anchored);
-        // Where the mesh goes on from there, it goes on alike.
+        // The loaded state continues exactly like the original.
         let head = mesh.position().revision;
         prop_assert_eq!(checked.state.mesh.recent_at(head), mesh.recent_at(head));
     }
@@ -436,7 +437,7 @@ proptest! {
     }
 
     #[test]
-    fn reverting_units_shows_the_past(steps in prop::collection::vec(step(), 1..64)) {
+    fn reverting_units_restores_earlier_records(steps in prop::collection::vec(step(), 1..64)) {
         let mut past = vec![World::new().state];
         let (world, _) = play(&steps, |_, _, world, _| past.push(world.state.clone()));
         let mut state = world.state.clone();
@@ -477,10 +478,10 @@ proptest! {
         prop_assert_ne!(recompute(&bytes), world.state.mesh.chain());
     }
 
-    /// There is one active cluster, only the floor's own command moves it and only up, and right below it is a
-    /// checkpoint that says what the chain was.
+    /// Exactly one cluster is active. Only compaction moves the floor, and only upwards. A checkpoint directly below
+    /// the floor anchors the chain.
     #[test]
-    fn clusters_and_floor_are_as_they_may_be(steps in prop::collection::vec(step(), 1..96)) {
+    fn cluster_and_floor_invariants_hold(steps in prop::collection::vec(step(), 1..96)) {
         play(&steps, |before, proposal, world, recorded| {
             let mesh = &world.state.mesh;
             let active = mesh.clusters_after(None).filter(|cluster| cluster.state == ClusterPhase::Active);
@@ -499,10 +500,10 @@ proptest! {
         });
     }
 
-    /// Whatever happens, nothing that falls under a rule takes effect but in the commit of its last approval, given by
-    /// as many others as the rule asked for.
+    /// A command under an approval rule takes effect only in the commit of its last approval. It has as many approvers,
+    /// other than the requester, as the rule requires.
     #[test]
-    fn nothing_passes_its_rule(steps in prop::collection::vec(step(), 1..96)) {
+    fn no_command_bypasses_its_approval_rule(steps in prop::collection::vec(step(), 1..96)) {
         play(&steps, |before, proposal, world, recorded| {
             let asked = proposal.command.handler().approvers(&before.mesh);
             if asked != Approvers::None && matches!(recorded.unit.outcome, Outcome::Applied { .. }) {
@@ -558,7 +559,7 @@ proptest! {
 }
 
 #[test]
-fn replicated_units_have_to_follow() {
+fn replicated_units_must_continue_the_history() {
     let mut world = World::new();
     (1..4).for_each(|n| {
         world.run(register(n)).unwrap();

@@ -1,4 +1,4 @@
-//! Approval rules hold whichever way their effect is reached, and members have one current key.
+//! Approval rules cover every way to reach their effect, and each member has one current key.
 
 use std::collections::BTreeMap;
 
@@ -16,13 +16,13 @@ use crate::{
     world::{World, peer_id, register},
 };
 
-/// The approvers that a command would need.
+/// Returns the approvers that a command would need.
 fn asked(world: &World, command: impl Into<Command>) -> Approvers {
     preview(&world.state, &by(world, "alice", command.into())).approvers
 }
 
-/// A mesh of a level with namespace `orders` and one rule, which asks for an admin.
-fn ruled(level: u32, rule: &str) -> World {
+/// Returns a mesh at a level, with the namespace `orders` and one rule that requires an admin.
+fn with_rule(level: u32, rule: &str) -> World {
     let mut world = match level {
         3.. => shards::world(3, 4, 0, HandOff::Exclusive),
         _ => World::at_level(level),
@@ -43,16 +43,16 @@ fn disable() -> HoldShard {
 
 #[test]
 fn forced_deletion_falls_under_the_rule_for_deletion() {
-    let world = ruled(3, "namespaces.delete");
+    let world = with_rule(3, "namespaces.delete");
     assert_eq!(asked(&world, delete(false)), Approvers::Admin);
     assert_eq!(asked(&world, delete(true)), Approvers::Admin);
-    // Nodes of the first release decide otherwise until the level is raised.
-    let world = ruled(2, "namespaces.delete");
+    // Until the level is raised, decisions must match the first release.
+    let world = with_rule(2, "namespaces.delete");
     assert_eq!(asked(&world, delete(true)), Approvers::None);
 }
 
 #[test]
-fn forced_variants_are_never_under_less_than_plain_ones() {
+fn forced_actions_never_need_fewer_approvers_than_plain_ones() {
     let rules = DEFINITIONS.iter().filter(|rule| rule.unit == SettingUnit::Approvers);
     for rule in rules {
         let mut world = World::at_level(3);
@@ -66,8 +66,8 @@ fn forced_variants_are_never_under_less_than_plain_ones() {
             );
         }
     }
-    // One peer drained by force through a selector is a forced drain of a peer.
-    let world = ruled(3, "peers.drain_forced");
+    // A forced drain through a selector falls under the rule for forced drains of one peer.
+    let world = with_rule(3, "peers.drain_forced");
     let (id, deadline_ms, forced) = (peer_id(1), None, true);
     let one = DrainPeerWithTerms {
         id,
@@ -88,7 +88,7 @@ fn forced_variants_are_never_under_less_than_plain_ones() {
 }
 
 #[test]
-fn taking_a_serving_peer_away_falls_under_the_rule_for_drains() {
+fn deregistering_a_serving_peer_falls_under_the_rule_for_drains() {
     let serving = |level| {
         let mut world = World::at_level(level);
         world.run(register(1)).unwrap();
@@ -106,15 +106,15 @@ fn taking_a_serving_peer_away_falls_under_the_rule_for_drains() {
     world
         .run(shards::observe(&peer_id(1), Health::Alive, Health::Dead))
         .unwrap();
-    assert_eq!(asked(&world, deregister()), Approvers::None, "it serves nobody");
+    assert_eq!(asked(&world, deregister()), Approvers::None, "the peer no longer serves");
 }
 
 #[test]
-fn taking_a_shard_out_of_service_has_a_rule() {
-    assert_eq!(asked(&ruled(3, "shards.disable"), disable()), Approvers::Admin);
+fn disabling_a_shard_has_an_approval_rule() {
+    assert_eq!(asked(&with_rule(3, "shards.disable"), disable()), Approvers::Admin);
     // A namespace with nothing but disabled shards is deleted without force.
     assert_eq!(
-        asked(&ruled(3, "namespaces.delete_forced"), disable()),
+        asked(&with_rule(3, "namespaces.delete_forced"), disable()),
         Approvers::Admin
     );
     assert_eq!(
@@ -126,7 +126,7 @@ fn taking_a_shard_out_of_service_has_a_rule() {
 #[test]
 fn shortening_retention_falls_under_the_rule_for_compaction() {
     for setting in ["retention.history", "retention.history_revisions"] {
-        let mut world = ruled(3, "history.compact");
+        let mut world = with_rule(3, "history.compact");
         assert_eq!(
             asked(&world, set(setting, 3_600)),
             Approvers::Admin,
@@ -149,7 +149,7 @@ fn shortening_retention_falls_under_the_rule_for_compaction() {
         assert_eq!(asked(&world, rollback(5)), Approvers::Admin);
         assert_eq!(asked(&world, rollback(5_000)), Approvers::None);
     }
-    let world = ruled(2, "history.compact");
+    let world = with_rule(2, "history.compact");
     assert_eq!(
         asked(&world, set("retention.history", 5)),
         Approvers::None,
@@ -158,9 +158,9 @@ fn shortening_retention_falls_under_the_rule_for_compaction() {
 }
 
 #[test]
-fn going_back_to_earlier_settings_falls_under_the_rule_for_settings() {
+fn settings_rollback_falls_under_the_rule_for_settings() {
     for (level, approvers) in [(3, Approvers::Admin), (2, Approvers::None)] {
-        let world = ruled(level, "config.set");
+        let world = with_rule(level, "config.set");
         let rollback = RollbackConfig {
             to: world.state.mesh.position().revision,
             overrides: [("approvals.config.set".into(), 2), ("limits.peers".into(), 7)].into(),
@@ -170,9 +170,9 @@ fn going_back_to_earlier_settings_falls_under_the_rule_for_settings() {
 }
 
 #[test]
-fn setting_earlier_values_by_hand_falls_under_the_rule_for_going_back() {
+fn changing_settings_falls_under_the_rule_for_rollbacks() {
     for (level, approvers) in [(3, Approvers::Admin), (2, Approvers::None)] {
-        let world = ruled(level, "config.rollback");
+        let world = with_rule(level, "config.rollback");
         let set = SetConfig {
             set: [("limits.peers".into(), 7)].into(),
             reset: Vec::new(),
@@ -183,7 +183,7 @@ fn setting_earlier_values_by_hand_falls_under_the_rule_for_going_back() {
 
 #[test]
 fn declaring_peers_dead_falls_under_the_rule_for_forced_drains() {
-    let world = ruled(3, "peers.drain_forced");
+    let world = with_rule(3, "peers.drain_forced");
     assert_eq!(asked(&world, set("presence.suspect_after", 500)), Approvers::Admin);
     assert_eq!(asked(&world, set("presence.silent_percent", 100)), Approvers::Admin);
     assert_eq!(asked(&world, set("presence.suspect_after", 60_000)), Approvers::None);
@@ -199,13 +199,13 @@ fn remove(node: u64, force: bool) -> Command {
 }
 
 #[test]
-fn an_approval_gives_its_requester_leave_to_change_the_nodes_once() {
-    let mut world = ruled(3, "members.remove");
+fn approval_permits_its_requester_one_node_change() {
+    let mut world = with_rule(3, "members.remove");
     let goes = |world: &mut World, actor: &str, command| {
         matches!(ask(world, actor, command).unit.outcome, Outcome::Applied { .. })
     };
     let id = stage(&mut world, "alice", remove(3, false));
-    assert!(!goes(&mut world, "alice", remove(3, false)), "nobody has agreed");
+    assert!(!goes(&mut world, "alice", remove(3, false)), "not approved yet");
     assert_eq!(
         code(decide(&mut world, "alice", approve(&id, Scope::Admin))),
         "approval_own"
@@ -224,7 +224,7 @@ fn an_approval_gives_its_requester_leave_to_change_the_nodes_once() {
         world.now_ms += 86_400_000;
         goes(&mut world, "alice", remove(3, false))
     };
-    assert!(!late, "leave runs out");
+    assert!(!late, "the permit expires");
     assert!(goes(&mut world, "alice", remove(3, false)));
     assert!(!world.state.mesh.approval(&id).unwrap().waits_for_requester());
     assert!(!goes(&mut world, "alice", remove(3, false)), "once");
@@ -232,7 +232,7 @@ fn an_approval_gives_its_requester_leave_to_change_the_nodes_once() {
 }
 
 #[test]
-fn without_a_rule_changes_of_the_nodes_are_only_noted() {
+fn node_change_without_a_rule_is_only_audited() {
     let mut world = World::at_level(3);
     let recorded = ask(&mut world, "alice", remove(3, false));
     assert!(matches!(&recorded.unit.outcome, Outcome::Applied { changes, .. } if changes.is_empty()));
@@ -243,15 +243,15 @@ fn without_a_rule_changes_of_the_nodes_are_only_noted() {
 }
 
 #[test]
-fn a_certificate_without_a_subject_is_no_second_person() {
+fn unbound_certificate_does_not_count_as_a_second_person() {
     let certificate = "spiffe://m1/client/alice";
     for (requester, approver) in [("alice", certificate), (certificate, "alice")] {
-        let mut world = ruled(3, "shards.disable");
+        let mut world = with_rule(3, "shards.disable");
         let id = stage(&mut world, requester, disable().into());
         let refused = decide(&mut world, approver, approve(&id, Scope::Admin)).unwrap_err();
         assert_eq!(refused.code(), "approver_ambiguous");
         assert!(refused.detail().contains(certificate) && refused.hint().contains("auth.binding"));
-        // Two names of one kind are two persons.
+        // Two different names of the same kind count as two persons.
         let other = if requester == certificate {
             "spiffe://m1/client/bob"
         } else {
@@ -259,7 +259,7 @@ fn a_certificate_without_a_subject_is_no_second_person() {
         };
         decide(&mut world, other, approve(&id, Scope::Admin)).unwrap();
     }
-    // Neither do a token and a certificate make two of the admins who have to agree.
+    // A token and a certificate do not count as two approving admins either.
     let mut world = shards::world(3, 4, 0, HandOff::Exclusive);
     world.run(set("approvals.shards.disable", 3)).unwrap();
     let id = stage(&mut world, "carol", disable().into());

@@ -1,4 +1,5 @@
-//! A namespace is described anew (S1, S6): what is simulated is what is done, within the ceiling, and giving up goes back.
+//! Reshaping a namespace (S1, S6). The result matches the simulation, stays within the move limit, and can be
+//! cancelled.
 
 use meshkit_statemachine::{
     AdvanceDrainPeers, AdvanceReshape, BeginMoves, CancelOperation, Command, CreateNamespace, DrainPeer, DrainPeers,
@@ -37,7 +38,8 @@ fn command(world: &World, spec: NamespaceSpec, ceiling: Option<u32>) -> Command 
     .into()
 }
 
-/// One pass of the controller: begins what it can, ends what moves, and says how far it is. False once it is done.
+/// Runs one controller pass: begins possible moves, ends running ones, and records progress. Returns false once the
+/// reshape is done.
 fn pass(world: &mut World) -> bool {
     let Some(target) = namespace(world).target else {
         return false;
@@ -81,7 +83,7 @@ fn pass(world: &mut World) -> bool {
             world.run(end.into()).unwrap();
         }
         world.run(advance(done, over)).unwrap();
-        // What a deposed leader sends again is refused.
+        // A deposed leader's repeated command is rejected.
         if done != operation.done {
             assert!(matches!(
                 world.run(advance(done, over)),
@@ -101,7 +103,7 @@ fn pass(world: &mut World) -> bool {
     true
 }
 
-/// A namespace on four peers, and two peers more that came later.
+/// Returns a namespace on four peers, plus two peers that were registered later.
 fn grown(shards: u32, replicas: u32) -> World {
     let mut world = world(4, shards, replicas, HandOff::Exclusive);
     for peer in 4..6 {
@@ -117,7 +119,7 @@ fn owners(world: &World) -> Vec<Option<PeerId>> {
 }
 
 #[test]
-fn what_is_simulated_is_what_is_done() {
+fn reshape_matches_its_simulation() {
     let mut world = grown(600, 1);
     let scenario = Scenario {
         strategy: Some(StrategyKind::Ring),
@@ -133,7 +135,7 @@ fn what_is_simulated_is_what_is_done() {
         replicas: 2,
         ..ring(&world)
     };
-    // All of these owners could stay: it is more than the policy's ceiling allows, and the refusal says how much.
+    // All of these moves are avoidable. They exceed the policy's limit, and the rejection reports the share.
     match world.run(command(&world, spec.clone(), None)) {
         Err(Rejection::MovesTooMany { measured, limit, .. }) => {
             assert_eq!((u64::from(measured), limit), (simulated.avoidable_permille(), 100));
@@ -153,7 +155,7 @@ fn what_is_simulated_is_what_is_done() {
     for index in 0..600 {
         assert_eq!(shard(&world, index).replicas.len(), 2, "{index}");
     }
-    // Nothing is left to do, and asking again does nothing.
+    // The reshape is complete, so repeating it changes nothing.
     let before = world.state.mesh.digest();
     let again = simulate(&world.state.mesh, &namespace(&world), &Scenario::default()).unwrap();
     assert_eq!(again.moved, []);
@@ -161,7 +163,7 @@ fn what_is_simulated_is_what_is_done() {
 }
 
 #[test]
-fn giving_up_goes_back_and_leaves_what_has_moved() {
+fn cancelled_reshape_restores_the_spec_and_keeps_moved_shards() {
     let mut world = grown(600, 0);
     let before = namespace(&world).spec;
     world.run(command(&world, ring(&world), Some(1_000))).unwrap();
@@ -182,9 +184,9 @@ fn giving_up_goes_back_and_leaves_what_has_moved() {
     assert_eq!(owners(&world), moved);
 }
 
-/// Quotes mean something in selectors from level 3 on.
+/// Quotes are selector syntax from level 3 on.
 #[test]
-fn giving_up_selects_the_same_peers_after_the_level_was_raised() {
+fn cancelled_reshape_selects_the_same_peers_after_a_level_raise() {
     let mut world = World::at_level(2);
     for peer in 0..4 {
         world.run(register(peer)).unwrap();
@@ -210,7 +212,7 @@ fn giving_up_selects_the_same_peers_after_the_level_was_raised() {
 }
 
 #[test]
-fn what_cannot_be_reshaped_is_refused_and_says_why() {
+fn invalid_reshape_is_rejected_with_a_reason() {
     let mut world = grown(100, 0);
     let grown = NamespaceSpec {
         shards: 200,
@@ -220,12 +222,12 @@ fn what_cannot_be_reshaped_is_refused_and_says_why() {
         Err(Rejection::ShardCountFixed { shards, asked, .. }) => assert_eq!((shards, asked), (100, 200)),
         other => panic!("{other:?}"),
     }
-    let nobody = NamespaceSpec {
+    let too_many_replicas = NamespaceSpec {
         replicas: 9,
         ..ring(&world)
     };
     assert!(matches!(
-        world.run(command(&world, nobody, Some(1_000))),
+        world.run(command(&world, too_many_replicas, Some(1_000))),
         Err(Rejection::InvalidArgument { .. })
     ));
     let unselected = NamespaceSpec {
@@ -236,7 +238,7 @@ fn what_cannot_be_reshaped_is_refused_and_says_why() {
         world.run(command(&world, unselected, Some(1_000))),
         Err(Rejection::NoEligiblePeer { peer: None, .. })
     ));
-    // The plan is older than what it was made from.
+    // The state changes after the plan was made.
     let planned = command(&world, ring(&world), Some(1_000));
     let unfit: Vec<PeerId> = (4..6).map(peer_id).collect();
     for peer in &unfit {
@@ -244,7 +246,7 @@ fn what_cannot_be_reshaped_is_refused_and_says_why() {
         world.run(Command::DrainPeer(drain)).unwrap();
     }
     assert!(matches!(world.run(planned), Err(Rejection::TargetUnfit { .. })));
-    // While it is being reshaped, nothing else begins.
+    // No other operation can begin during a reshape.
     let mut world = crate::shards::world(4, 100, 0, HandOff::Exclusive);
     world.run(command(&world, ring(&world), Some(1_000))).unwrap();
     assert!(matches!(
@@ -277,7 +279,7 @@ fn shards_that_are_held_stay_where_they_are() {
     while pass(&mut world) {}
     assert_eq!(shard(&world, held).owner, owner);
     assert!(world.run(move_to(held, &peer_id(0))).is_err());
-    // Its owner cannot go without leaving it behind, and a simulation says so.
+    // Removing its owner would leave the shard behind, and a simulation reports that.
     let scenario = Scenario {
         without: owner.into_iter().collect(),
         ..Scenario::default()
@@ -286,9 +288,9 @@ fn shards_that_are_held_stay_where_they_are() {
     assert_eq!(simulated.held, 1);
 }
 
-/// A peer that is late is waited for; one that is dead is not.
+/// A reshape waits for a suspect target, but not for a dead one.
 #[test]
-fn who_is_suspected_is_not_given_up() {
+fn reshape_waits_for_a_suspect_target() {
     let mut world = grown(100, 0);
     let planned = command(&world, ring(&world), Some(1_000));
     world.run(planned).unwrap();
@@ -314,10 +316,10 @@ fn who_is_suspected_is_not_given_up() {
 }
 
 #[test]
-fn peers_that_go_leave_the_map_that_was_simulated() {
+fn removing_peers_produces_the_simulated_map() {
     let mut world = world(9, 900, 1, HandOff::Exclusive);
     let going: Vec<PeerId> = (6..9).map(peer_id).collect();
-    // One of those who stay has just come back, and holds nothing.
+    // One remaining peer has just returned, and holds nothing.
     world.run(Command::DrainPeer(DrainPeer { id: peer_id(1) })).unwrap();
     settle(&mut world, |_| true);
     world.run(UndrainPeer { id: peer_id(1) }.into()).unwrap();
@@ -326,12 +328,12 @@ fn peers_that_go_leave_the_map_that_was_simulated() {
         ..Scenario::default()
     };
     let simulated = simulate(&world.state.mesh, &namespace(&world), &scenario).unwrap();
-    assert_eq!(simulated.avoidable_permille(), 0, "who can stay does");
+    assert_eq!(simulated.avoidable_permille(), 0, "no shard moves avoidably");
     let mut expected = owners(&world);
     for moved in &simulated.moved {
         expected[moved.shard as usize] = moved.to.clone();
     }
-    // Peers that act: no more of them move at once than the limits allow, so that it takes many rounds.
+    // With live peers, the concurrency limits apply, so this takes many rounds.
     for peer in (0..9).map(peer_id) {
         world.run(observe(&peer, Health::Unknown, Health::Alive)).unwrap();
     }
@@ -343,7 +345,7 @@ fn peers_that_go_leave_the_map_that_was_simulated() {
 }
 
 #[test]
-fn whose_turn_to_drain_comes_later_is_given_nothing() {
+fn peer_queued_for_a_drain_gets_no_shards() {
     let mut world = world(9, 300, 0, HandOff::Exclusive);
     let going: Vec<PeerId> = (6..9).map(peer_id).collect();
     for id in going.clone() {
@@ -376,18 +378,18 @@ fn whose_turn_to_drain_comes_later_is_given_nothing() {
 }
 
 #[test]
-fn reshaping_as_it_is_spreads_shards_over_those_who_came() {
+fn reshape_with_an_unchanged_spec_fills_new_peers() {
     let mut world = world(4, 400, 0, HandOff::Exclusive);
     world.run(register(4)).unwrap();
     let same = namespace(&world).spec;
     world.run(command(&world, same, Some(1_000))).unwrap();
     while pass(&mut world) {}
     let owned = world.state.mesh.shards_owned(&peer_id(4));
-    assert!((60..=88).contains(&owned), "the one that came owns {owned} of 400");
+    assert!((60..=88).contains(&owned), "the new peer owns {owned} of 400");
 }
 
-/// A peer is drained in the middle of the step that places copies: its own shards wait for other owners, and are no part of that
-/// step, which ends all the same.
+/// A peer is drained during the step that places replicas. Its shards wait for new owners and are excluded from that
+/// step, which still finishes.
 #[test]
 fn copies_of_shards_that_wait_for_an_owner_stay() {
     let mut world = grown(60, 1);
@@ -411,7 +413,7 @@ fn copies_of_shards_that_wait_for_an_owner_stay() {
     assert!(owned > 0 && before.copied_by(&going).next().is_some());
     let copies = reshape::copies(&before, &namespace(&world), &Loads::default());
     assert_eq!(copies.len(), 60 - owned, "all others get one copy more");
-    // The step sees to it that nothing is left to do.
+    // The step finishes without placing replicas for those shards.
     assert!(pass(&mut world));
     assert!(namespace(&world).target.is_none());
     for id in before.owned_by(&going) {

@@ -1,4 +1,5 @@
-//! Limits on moves (S11): what is planned is what apply lets begin, a drain says how far it is, and nothing is planned in vain.
+//! Concurrency limits on moves (S11). Apply accepts all planned moves, a drain reports its progress, and impossible
+//! moves are not planned.
 
 use meshkit_statemachine::{
     BeginMoves, DrainPeer, EndMoveStep, StepEnd,
@@ -19,7 +20,7 @@ fn drain(world: &World) -> Operation {
 }
 
 #[test]
-fn a_drain_moves_no_more_at_once_than_the_limits_say_and_counts_what_has_moved() {
+fn drain_obeys_move_limits_and_counts_progress() {
     let mut world = world(4, 200, 0, HandOff::Overlap);
     for peer in 0..4 {
         world
@@ -33,7 +34,7 @@ fn a_drain_moves_no_more_at_once_than_the_limits_say_and_counts_what_has_moved()
     let mut moved = 0;
     while moved < owned {
         let round = reconcile::round(&world.state.mesh, world.now_ms, &Avoid::default(), &Loads::default());
-        // 16 at once: of the peer, and of the namespace.
+        // The limit is 16, both per peer and per namespace.
         assert_eq!(round.begin.len() as u64, 16.min(owned - moved));
         assert_eq!(round.waiting, (owned - moved).saturating_sub(16));
         let (moves, operation) = (round.begin, None);
@@ -67,7 +68,7 @@ fn a_drain_moves_no_more_at_once_than_the_limits_say_and_counts_what_has_moved()
 }
 
 #[test]
-fn what_nobody_can_take_is_counted_and_not_planned() {
+fn shards_without_an_eligible_target_are_counted_and_not_planned() {
     let mut world = world(3, 30, 2, HandOff::Exclusive);
     for peer in 0..3 {
         world
@@ -82,7 +83,7 @@ fn what_nobody_can_take_is_counted_and_not_planned() {
     let round = reconcile::round(&world.state.mesh, world.now_ms, &Avoid::default(), &Loads::default());
     assert!(round.is_idle(), "{round:?}");
     assert_eq!((round.stuck, round.waiting), (30, 0));
-    // One comes back: it takes all that it may at once.
+    // One peer returns, and receives as many moves as the limits allow.
     world.run(observe(&peer_id(0), Health::Dead, Health::Alive)).unwrap();
     let round = reconcile::round(&world.state.mesh, world.now_ms, &Avoid::default(), &Loads::default());
     let id = orders();

@@ -1,4 +1,4 @@
-//! Sessions of browsers: who has them, how they end, and how many there may be.
+//! Browser sessions: ownership, ending and limits.
 
 use meshkit_statemachine::{
     BeginSession, EndSessions, Hash, Outcome, SESSION_MAX_MS, SESSIONS_MAX, SESSIONS_PER_SUBJECT_MAX, record::Held,
@@ -36,7 +36,7 @@ fn end(world: &mut World, subject: &str, n: Option<u64>) -> usize {
 }
 
 #[test]
-fn a_session_is_there_until_it_is_ended_by_or_for_its_subject() {
+fn session_exists_until_it_is_ended_for_its_subject() {
     let mut world = World::new();
     for (subject, n) in [("alice", 1), ("alice", 2), ("bob", 3)] {
         begin(&mut world, subject, n, 60_000).unwrap();
@@ -44,7 +44,7 @@ fn a_session_is_there_until_it_is_ended_by_or_for_its_subject() {
     let session = world.state.mesh.session(id(1)).unwrap().clone();
     assert_eq!((session.subject.as_str(), session.held), ("alice", Held::Observe));
     assert_eq!(begin(&mut world, "bob", 1, 60_000).unwrap_err(), "invalid_argument");
-    // What is not one's own is not there.
+    // A subject cannot end another subject's session.
     assert_eq!(end(&mut world, "bob", Some(1)), 0);
     assert_eq!(end(&mut world, "alice", Some(1)), 1);
     assert_eq!(end(&mut world, "alice", Some(1)), 0);
@@ -57,7 +57,7 @@ fn a_session_is_there_until_it_is_ended_by_or_for_its_subject() {
 }
 
 #[test]
-fn sessions_are_bounded_and_what_is_long_over_makes_room() {
+fn sessions_are_limited_and_long_expired_ones_are_pruned() {
     let mut world = World::new();
     assert_eq!(
         begin(&mut world, "alice", 0, 2 * SESSION_MAX_MS).unwrap_err(),
@@ -78,9 +78,9 @@ fn sessions_are_bounded_and_what_is_long_over_makes_room() {
         begin(&mut world, "late", 9_999_999, 60_000).unwrap_err(),
         "resource_exhausted"
     );
-    // One's own oldest makes room for one's own next.
+    // A subject's new session replaces its oldest.
     begin(&mut world, "alice", 9_999_998, 60_000).unwrap();
-    // Right after their end they may still be asked for; an hour later nobody does.
+    // Expired sessions are kept for a grace period of one hour, and can then be deleted.
     world.now_ms += 120_000;
     assert_eq!(
         begin(&mut world, "late", 9_999_999, 60_000).unwrap_err(),

@@ -1,4 +1,4 @@
-//! Namespaces, shards and moves (S1): what is made, what is refused, and that no two peers ever serve one shard.
+//! Namespaces, shards and moves (S1): effects, rejections, and exclusive ownership of each shard.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +23,7 @@ use proptest::prelude::*;
 
 use crate::world::{World, peer_id, register};
 
-/// Plays a scenario on a namespace, to the end.
+/// Simulates a scenario on a namespace.
 pub fn simulate(mesh: &MeshState, namespace: &Namespace, scenario: &Scenario) -> Result<Simulation, Rejection> {
     let played = Stage::new(mesh, scenario, &Loads::default())?.play(mesh, namespace, &|| true)?;
     Ok(played.unwrap())
@@ -59,7 +59,7 @@ pub fn create(shards: u32, replicas: u32, hand_off: HandOff) -> Command {
     CreateNamespace { id, spec }.into()
 }
 
-/// One batch of the controller's work on the namespace, as it plans it.
+/// Returns the controller's next batch for the namespace.
 fn shape(world: &World, operation: &OperationId, most: usize) -> Command {
     let mesh = &world.state.mesh;
     let namespace = mesh.namespace(&orders()).unwrap();
@@ -90,13 +90,13 @@ fn delete(forced: bool) -> Command {
     DeleteNamespace { id: orders(), forced }.into()
 }
 
-/// The operation on the namespace that runs.
+/// Returns the namespace's running operation.
 fn under_way(world: &World) -> OperationId {
     let namespace = world.state.mesh.namespace(&orders()).unwrap();
     namespace.operation.clone().unwrap()
 }
 
-/// Works an operation on the namespace off.
+/// Runs the namespace's operation to completion.
 pub fn finish(world: &mut World, most: usize) {
     let operation = under_way(world);
     while world.state.mesh.operation(&operation).unwrap().state == OperationState::Running {
@@ -124,7 +124,7 @@ pub fn observe(peer: &PeerId, from: Health, to: Health) -> Command {
     ObservePeers { seen }.into()
 }
 
-/// The first peers are alive.
+/// Marks the first `peers` peers as alive.
 fn heard(world: &mut World, peers: u8) {
     for peer in 0..peers {
         let alive = observe(&peer_id(peer), Health::Unknown, Health::Alive);
@@ -136,7 +136,7 @@ pub fn shard(world: &World, index: u32) -> Shard {
     world.state.mesh.shard(&shard_id(index)).unwrap().clone()
 }
 
-/// A peer that does not own the shard.
+/// Returns a peer that does not own the shard.
 pub fn another(world: &World, index: u32, peers: u8) -> PeerId {
     let owner = shard(world, index).owner;
     (0..peers)
@@ -165,7 +165,7 @@ pub fn end(world: &World, index: u32, end: StepEnd) -> Command {
 }
 
 #[test]
-fn a_namespace_is_made_in_batches_and_taken_away() {
+fn namespace_is_created_in_batches_and_deleted() {
     let mut world = World::new();
     for peer in 0..4 {
         world.run(register(peer)).unwrap();
@@ -174,7 +174,7 @@ fn a_namespace_is_made_in_batches_and_taken_away() {
     let operation = under_way(&world);
     let first = shape(&world, &operation, 500);
     world.run(first.clone()).unwrap();
-    // What a deposed leader sends again is refused.
+    // A deposed leader's repeated command is rejected.
     assert!(matches!(world.run(first), Err(Rejection::OperationMoved { .. })));
     finish(&mut world, 500);
     let mesh = &world.state.mesh;
@@ -206,9 +206,9 @@ fn a_namespace_is_made_in_batches_and_taken_away() {
     assert!((0..4).all(|peer| world.state.mesh.seats(&peer_id(peer)) == 0));
 }
 
-/// S3: a token that somebody still holds, or that data remembers, is less than any of a namespace of the same name.
+/// S3: a token that a peer or its data still holds is lower than every token of a recreated namespace.
 #[test]
-fn a_namespace_that_is_made_again_has_later_tokens() {
+fn recreated_namespace_has_higher_tokens() {
     let mut world = world(3, 4, 0, HandOff::Exclusive);
     let hold = |hold| HoldShard { id: shard_id(1), hold }.into();
     for _ in 0..10 {
@@ -227,9 +227,9 @@ fn a_namespace_that_is_made_again_has_later_tokens() {
     );
 }
 
-/// S3: a peer that is cut off serves until its lease is over, whatever became of the namespace meanwhile.
+/// S3: a partitioned peer serves until its lease expires, even if the namespace was deleted.
 #[test]
-fn a_namespace_keeps_its_name_until_nobody_can_serve_its_shards() {
+fn deleted_namespace_keeps_its_name_until_leases_expire() {
     let mut world = world(3, 4, 0, HandOff::Exclusive);
     heard(&mut world, 3);
     world.run(delete(true)).unwrap();
@@ -244,7 +244,7 @@ fn a_namespace_keeps_its_name_until_nobody_can_serve_its_shards() {
     assert!(over_ms > terms.lease_ms);
     let now_ms = world.state.mesh.stamp().mesh_time_ms;
     assert!(!is_quiet(&waits, now_ms + over_ms - 1) && is_quiet(&waits, now_ms + over_ms));
-    // A leader whose clock is ahead is not believed.
+    // A leader whose clock is ahead cannot end the wait early.
     let early = shape(&world, &operation, 500);
     assert!(matches!(world.run(early), Err(Rejection::OperationMoved { .. })));
     let again = world.run(create(4, 0, HandOff::Exclusive));
@@ -267,7 +267,7 @@ fn finish_deleting(world: &mut World) {
 }
 
 #[test]
-fn making_a_namespace_can_be_cancelled_halfway() {
+fn namespace_creation_can_be_cancelled_halfway() {
     let mut world = World::new();
     world.run(register(0)).unwrap();
     world.run(create(900, 0, HandOff::Exclusive)).unwrap();
@@ -281,7 +281,7 @@ fn making_a_namespace_can_be_cancelled_halfway() {
     assert_eq!(
         ended.state,
         OperationState::Cancelled,
-        "who waits for it is not told that it was made"
+        "a cancelled creation must not report success"
     );
     assert!(ended.detail.contains("cancelled by alice"), "{}", ended.detail);
     let phases: Vec<Phase> = ended.steps.iter().map(|step| step.phase).collect();
@@ -292,7 +292,7 @@ fn making_a_namespace_can_be_cancelled_halfway() {
 }
 
 #[test]
-fn what_is_not_possible_is_refused_with_what_was_measured() {
+fn invalid_commands_are_rejected_with_the_measured_value() {
     let mut world = world(3, 8, 0, HandOff::Exclusive);
     let exists = world.run(create(8, 0, HandOff::Exclusive));
     assert!(matches!(exists, Err(Rejection::AlreadyExists { .. })));
@@ -314,7 +314,7 @@ fn what_is_not_possible_is_refused_with_what_was_measured() {
 }
 
 #[test]
-fn a_move_between_peers_that_act_waits_for_both() {
+fn move_between_live_peers_waits_for_both() {
     let mut world = world(3, 8, 1, HandOff::Exclusive);
     heard(&mut world, 3);
     let before = shard(&world, 0);
@@ -384,7 +384,7 @@ fn batches_of_moves_keep_to_the_limits() {
 }
 
 #[test]
-fn a_simulation_is_what_would_happen_and_moves_nothing() {
+fn simulation_predicts_moves_and_changes_nothing() {
     let world = world(6, 600, 1, HandOff::Exclusive);
     let mesh = &world.state.mesh;
     let namespace = mesh.namespace(&orders()).unwrap();
@@ -441,7 +441,7 @@ fn a_simulation_is_what_would_happen_and_moves_nothing() {
         ),
         (
             Scenario {
-                without: vec![PeerId::new("nobody").unwrap()],
+                without: vec![PeerId::new("missing").unwrap()],
                 ..Scenario::default()
             },
             "without",
@@ -466,7 +466,7 @@ fn a_simulation_is_what_would_happen_and_moves_nothing() {
             other => panic!("{other:?}"),
         }
     }
-    // Nobody is left: the shards would be nobody's.
+    // No peer remains, so the shards would be unowned.
     let zone = Scenario {
         without_zones: vec!["a".to_owned()],
         ..Scenario::default()
@@ -475,7 +475,7 @@ fn a_simulation_is_what_would_happen_and_moves_nothing() {
 }
 
 #[test]
-fn two_states_differ_in_what_moved_between_them() {
+fn diff_of_two_states_lists_the_moved_shards() {
     let mut world = world(3, 12, 0, HandOff::Exclusive);
     let before = world.state.mesh.clone();
     let (to, epoch) = (another(&world, 7, 3), shard(&world, 7).epoch);
@@ -489,7 +489,7 @@ fn two_states_differ_in_what_moved_between_them() {
     assert_eq!(simulate::diff(&before, &before, &orders()), []);
 }
 
-/// One round of the controller, and what peers that act answer. Answers whether anything was done.
+/// Runs one controller round, with the selected peers acknowledging. Returns true if anything changed.
 pub fn reconcile(world: &mut World, acknowledges: impl Fn(&PeerId) -> bool) -> bool {
     let round = reconcile::round(&world.state.mesh, world.now_ms, &Avoid::default(), &Loads::default());
     let idle = round.is_idle();
@@ -567,7 +567,7 @@ fn a_drain_moves_everything_that_the_peer_holds() {
 }
 
 #[test]
-fn replicas_that_nobody_could_hold_are_placed_when_somebody_comes() {
+fn missing_replicas_are_placed_once_a_peer_is_available() {
     let mut world = world(1, 20, 2, HandOff::Exclusive);
     assert!(reconcile::round(&world.state.mesh, world.now_ms, &Avoid::default(), &Loads::default()).is_idle());
     for peer in 1..4 {
@@ -587,7 +587,7 @@ fn a_drain_with_nowhere_to_go_is_refused() {
 }
 
 #[test]
-fn the_shards_of_a_dead_peer_go_to_those_who_hold_copies() {
+fn shards_of_a_dead_peer_go_to_their_replicas() {
     let mut world = world(5, 200, 1, HandOff::Exclusive);
     for peer in 0..5 {
         world
@@ -607,7 +607,7 @@ fn the_shards_of_a_dead_peer_go_to_those_who_hold_copies() {
         "a suspect keeps what it has"
     );
     world.run(observe(&dead, Health::Suspect, Health::Dead)).unwrap();
-    // The dead acknowledge nothing.
+    // A dead peer acknowledges nothing.
     settle(&mut world, |peer| *peer != dead);
     let mesh = &world.state.mesh;
     assert_eq!(mesh.seats(&dead), 0);
@@ -627,7 +627,7 @@ fn the_shards_of_a_dead_peer_go_to_those_who_hold_copies() {
 }
 
 #[test]
-fn a_move_that_nobody_works_on_is_given_up() {
+fn unacknowledged_move_times_out() {
     let mut world = world(3, 9, 0, HandOff::Exclusive);
     heard(&mut world, 3);
     let owner = shard(&world, 0).owner;
@@ -642,13 +642,13 @@ fn a_move_that_nobody_works_on_is_given_up() {
     );
 }
 
-/// What the peers of the model do: each acts on the state as it saw it last.
+/// A model of the peers. Each acts on the state that it last saw.
 #[derive(Default)]
 struct Fleet {
-    /// The shard as each peer saw it last; without one it serves nothing.
+    /// Each peer's last view of the shard. A peer without one serves nothing.
     seen: BTreeMap<PeerId, Shard>,
     serving: BTreeSet<PeerId>,
-    /// Everything that was ever sent, to be sent again.
+    /// All commands sent so far, for redelivery.
     sent: Vec<Command>,
 }
 
@@ -656,21 +656,21 @@ const FLEET: u8 = 3;
 
 #[derive(Debug, Clone)]
 enum Act {
-    /// A peer looks at the state, and serves or stops accordingly.
+    /// A peer reads the state, and serves or stops accordingly.
     Look(u8),
-    /// A peer acknowledges what it saw.
+    /// A peer acknowledges the step that it last saw.
     Acknowledge(u8),
-    /// A peer acknowledges what is not its to acknowledge, or under the token before.
+    /// A peer acknowledges another peer's step, or uses the previous token.
     Lie(u8, bool),
-    /// A peer falls silent, its lease runs out, and the leader says so.
+    /// A peer falls silent, its lease expires, and the leader reports that.
     LeaseOver,
     Move(u8),
     Cancel,
     TimeOut,
-    /// A peer is given up: its lease has run out long ago.
+    /// A peer is declared dead, long after its lease expired.
     Die(u8),
     Revive(u8),
-    /// What was sent before arrives once more.
+    /// An earlier command is delivered again.
     Again(prop::sample::Index),
 }
 
@@ -704,13 +704,13 @@ fn acknowledgement(shard: &Shard, by: Option<(PeerId, FencingToken)>) -> Command
 }
 
 impl Fleet {
-    /// Refusals are part of the game.
+    /// Rejections are expected in this model.
     fn send(&mut self, world: &mut World, command: Command) -> Result<(), Rejection> {
         self.sent.push(command.clone());
         world.run(command).map(drop)
     }
 
-    /// A peer serves what it saw that it owns, until it saw that it is to stop.
+    /// A peer serves the shard if its view shows it as the owner and not as stopping.
     fn look(&mut self, world: &World, peer: &PeerId) {
         let shard = shard(world, 0);
         let stops = shard
@@ -739,15 +739,14 @@ impl Fleet {
             assert!(moving.step == MoveStep::Preparing || !self.serving.contains(peer));
             let by = Some((peer.clone(), world.state.mesh.token(&seen)));
             let command = acknowledgement(&seen, by);
-            // Refused by who acknowledges where it is not refused before: the move is over, or its step is.
+            // The only valid rejection here is that the move or its step has ended.
             if let Err(refused) = self.send(world, command) {
                 assert!(matches!(refused, Rejection::MoveOver { .. }), "{refused:?}");
             }
         }
     }
 
-    /// A peer says that it has done what another is waited for, or what it did under another token: it is refused, whatever it
-    /// saw.
+    /// A peer acknowledges another peer's step, or uses a stale token. Apply must reject both.
     fn lie(&mut self, world: &mut World, peer: &PeerId, stale: bool) {
         let now = shard(world, 0);
         let Some(moving) = &now.moving else { return };
@@ -819,7 +818,7 @@ impl Fleet {
             }
             Act::Again(which) if !self.sent.is_empty() => {
                 let command = self.sent[which.index(self.sent.len())].clone();
-                // A lease that was over once may be held again: only the leader of today may say so.
+                // An expired lease may have been renewed, so only the current leader may report an expiry.
                 if !format!("{command:?}").contains("LeaseOver") {
                     let _ = world.run(command);
                 }
@@ -840,8 +839,8 @@ fn fleet(hand_off: HandOff) -> (World, Fleet) {
 }
 
 proptest! {
-    /// Whatever comes in whatever order, twice or late: under `exclusive` no two peers serve the shard, its token only grows, and
-    /// a move that everybody works on ends.
+    /// Commands may be reordered, duplicated or delayed. Under `exclusive`, no two peers serve the shard and its token
+    /// only grows. A move ends if all peers cooperate.
     #[test]
     fn no_two_peers_serve_one_shard(acts in prop::collection::vec(acts(), 1..60)) {
         let (mut world, mut fleet) = fleet(HandOff::Exclusive);
@@ -869,9 +868,9 @@ proptest! {
     }
 }
 
-/// The model sees two peers that serve one shard: an overlapping move has them, which is what it is for.
+/// The model can detect two peers that serve one shard: an overlapping move has them by design.
 #[test]
-fn the_model_sees_two_that_serve() {
+fn model_detects_two_serving_peers() {
     let (mut world, mut fleet) = fleet(HandOff::Overlap);
     let owner = shard(&world, 0).owner.unwrap();
     let to = another(&world, 0, FLEET);

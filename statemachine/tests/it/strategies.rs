@@ -1,4 +1,4 @@
-//! Strategies: every seat taken, loads bounded, nothing moved without need, the same on every machine (S1, S4).
+//! Strategies fill every seat, bound the loads, move no more than needed, and are deterministic (S1, S4).
 
 use std::cell::Cell;
 
@@ -9,7 +9,7 @@ use proptest::prelude::*;
 
 use crate::encodings::golden;
 
-/// Members `m-<name>` in zones in turn.
+/// Returns members `m-<name>`, assigned to zones round-robin.
 fn members(names: impl IntoIterator<Item = usize>, zones: usize) -> Vec<Member> {
     let mut members: Vec<Member> = names
         .into_iter()
@@ -29,7 +29,7 @@ fn seeds(shards: u32) -> Vec<u64> {
     (0..shards).map(|shard| shard_seed("orders", shard)).collect()
 }
 
-/// The map in the indexes of other members.
+/// Translates a map to the indexes of another member list.
 fn moved_over(map: &Map, from: &[Member], to: &[Member]) -> Map {
     let seat = |seat: &Option<usize>| seat.and_then(|member| to.iter().position(|other| other.id == from[member].id));
     Map {
@@ -44,7 +44,7 @@ fn holders(map: &Map, shard: usize, replicas: usize) -> Vec<usize> {
     [map.owners[shard]].iter().chain(copies).copied().flatten().collect()
 }
 
-/// How many owners are others, and how many copies are where there was none.
+/// Counts the changed owners, and the newly created copies.
 fn moves(before: &Map, after: &Map, replicas: usize) -> (u64, u64) {
     let owners = before
         .owners
@@ -67,8 +67,8 @@ fn loads(seats: &[Option<usize>], members: usize) -> Vec<u64> {
     loads
 }
 
-/// What has to move at least, of one kind of seat: those of nobody and those above an upper bound, or those that lack below
-/// a lower one, whichever are more.
+/// Returns the minimum number of moves for one kind of seat. It is the larger of two counts: seats that are empty or
+/// above an upper bound, and seats missing below a lower bound.
 fn needed<S: Strategy>(seats: &[Option<usize>], members: &[Member]) -> u64 {
     let total = members.iter().map(|member| u64::from(member.weight)).sum();
     let bounds = members
@@ -83,7 +83,7 @@ fn needed<S: Strategy>(seats: &[Option<usize>], members: &[Member]) -> u64 {
     below.max(above + empty)
 }
 
-/// Every seat is taken, no shard has a holder twice, and nobody is above the bound.
+/// Asserts that every seat is filled, no member holds a shard twice, and no member is above its bound.
 fn check_sound<S: Strategy>(map: &Map, members: &[Member], replicas: usize, what: &str) {
     for shard in 0..map.owners.len() {
         let mut all = holders(map, shard, replicas);
@@ -101,7 +101,7 @@ fn check_sound<S: Strategy>(map: &Map, members: &[Member], replicas: usize, what
     }
 }
 
-/// One change of the members, and what it moved.
+/// Applies one change of the members, and checks how much it moved.
 fn change<S: Strategy>(
     make: impl Fn(&[Member]) -> S,
     (from, map): (&[Member], &Map),
@@ -124,7 +124,7 @@ fn change<S: Strategy>(
         owners * 100 <= fewest * 105,
         "{what}: {owners} owners moved, {fewest} had to"
     );
-    // Every owner that moves for the balance takes a copy to a new place, unless a replica was there.
+    // An owner that moves for balance creates a new copy, unless the target held a replica.
     let fewest = needed::<S>(&before.owners, to) + needed::<S>(&before.replicas, to);
     assert!(
         copies * 100 <= fewest * 105,
@@ -133,7 +133,7 @@ fn change<S: Strategy>(
     after
 }
 
-/// Peers come, go, and come back.
+/// Peers join, leave and return.
 fn churn<S: Strategy>(
     name: &str,
     make: impl Fn(&[Member]) -> S,
@@ -168,7 +168,8 @@ fn churn<S: Strategy>(
     );
 }
 
-/// Of the shards that the heavier one is given here some have their copy at it: who owned them has it then.
+/// The heavier member already has replicas of some shards that it receives. The previous owners take over those
+/// replicas.
 #[test]
 fn an_owner_and_a_copy_that_change_places_move_no_data() {
     churn("rendezvous", Rendezvous::new, 25, 2, 2_750, 8);
@@ -177,7 +178,7 @@ fn an_owner_and_a_copy_that_change_places_move_no_data() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 16, ..ProptestConfig::default() })]
 
-    /// At 100 shards a peer and more: max/mean <= 1.10 (ring 1.25), and what moves is at most 1.05 of what has to.
+    /// With at least 100 shards per peer, max/mean <= 1.10 (ring 1.25), and moves are at most 1.05 times the minimum.
     #[test]
     fn loads_are_bounded_and_little_moves(
         count in 5_usize..40,
@@ -185,7 +186,7 @@ proptest! {
         each in 100_u32..200,
         lost in any::<prop::sample::Index>(),
     ) {
-        // As many peers in each zone: otherwise to be spread over zones and to be balanced contradict each other.
+        // Zones have equal size. Otherwise zone spreading and balance would conflict.
         let count = count * 5;
         let shards = u32::try_from(count).unwrap() * each;
         let lost = lost.index(count);
@@ -194,9 +195,9 @@ proptest! {
         churn("locality", |members: &[Member]| Locality::new(members, ""), count, replicas, shards, lost);
     }
 
-    /// Weights are shares.
+    /// Each member's number of shards is proportional to its weight.
     #[test]
-    fn weights_are_shares(weights in prop::collection::vec(1_u32..400, 3..20)) {
+    fn shares_are_proportional_to_weights(weights in prop::collection::vec(1_u32..400, 3..20)) {
         let total: u32 = weights.iter().sum();
         let mut all = members(0..weights.len(), 3);
         for (member, weight) in all.iter_mut().zip(&weights) {
@@ -207,7 +208,7 @@ proptest! {
         check_sound::<Rendezvous>(&map, &all, 0, "weighted");
     }
 
-    /// Where there are as many zones as holders, no two holders share one; owners are in the region that is preferred.
+    /// With at least as many zones as holders, no two holders share a zone. Owners are in the preferred region.
     #[test]
     fn zones_and_regions_are_kept(count in 4_usize..30, replicas in 1_usize..3) {
         let all = members(0..count * 3, 3);
@@ -224,9 +225,10 @@ proptest! {
         }
     }
 
-    /// Any members and any map before, sound or not: no panic, every shard owned while there is anybody, and it settles.
+    /// For any members and any previous map, even an invalid one, assignment does not panic and converges. Every shard
+    /// has an owner if there is any member.
     #[test]
-    fn any_map_before_is_taken(
+    fn any_previous_map_is_accepted(
         count in 0_usize..6,
         replicas in 0_usize..4,
         width in 0_usize..4,
@@ -247,7 +249,7 @@ proptest! {
 }
 
 #[test]
-fn work_that_nobody_wants_any_more_is_broken_off_at_the_next_seat() {
+fn cancelled_assignment_stops_at_the_next_seat() {
     let (all, seeds) = (members(0..10, 5), seeds(1_000));
     let asked = Cell::new(0);
     let wanted = || {
@@ -261,9 +263,9 @@ fn work_that_nobody_wants_any_more_is_broken_off_at_the_next_seat() {
     assert_eq!(whole, Some(assign(&strategy, &all, &seeds, 2, &Map::default())));
 }
 
-/// A peer that takes nothing keeps what it has, and a shard that is pinned its holders; the others share the rest.
+/// A peer that accepts no shards keeps its own, and a pinned shard keeps its holders. The other peers share the rest.
 #[test]
-fn what_is_set_aside_stays() {
+fn pinned_shards_and_non_accepting_members_keep_their_placement() {
     let mut all = members(0..10, 5);
     let seeds = seeds(1_000);
     let first = assign(&Rendezvous::new(&all), &all, &seeds, 1, &Map::default());
@@ -296,9 +298,9 @@ fn what_is_set_aside_stays() {
     );
 }
 
-/// The checks above see a map that is out of balance, and one that moves too much.
+/// The checks above detect an unbalanced map, and one that moves too much.
 #[test]
-fn the_checks_see_planted_faults() {
+fn checks_detect_planted_faults() {
     let all = members(0..10, 5);
     let seeds = seeds(1_000);
     let good = assign(&Rendezvous::new(&all), &all, &seeds, 1, &Map::default());
@@ -319,7 +321,7 @@ fn the_checks_see_planted_faults() {
     assert_eq!(needed::<Rendezvous>(&good.owners, &all), 0);
 }
 
-/// What clients in other languages try themselves against: key to shard, and (map before, members, strategy) to map.
+/// Test vectors for clients in other languages: key to shard, and (previous map, members, strategy) to map.
 #[test]
 fn vectors() {
     use std::fmt::Write as _;

@@ -1,8 +1,8 @@
-//! Every text that apply stores, as meshes of feature levels 1 and 2 word it: nodes of two releases hash the same units,
-//! so a text changes only with a level (docs/adding-a-command.md).
+//! Pins every text that apply stores at feature levels 1 and 2. Nodes of two releases hash the same units, so a text
+//! may change only with a new level (docs/adding-a-command.md).
 //!
-//! The golden files are those of the first release. A line is one unit: action, outcome, the texts in it, and the
-//! beginning of the hash of all of it.
+//! The golden files come from the first release. Each line is one unit: its action, its outcome, its texts, and a
+//! prefix of its hash.
 
 mod mesh;
 mod shards;
@@ -17,7 +17,7 @@ use meshkit_statemachine::{
 
 use crate::{encodings::golden, world::World};
 
-/// A mesh whose units are noted.
+/// A mesh whose units are written to a transcript.
 struct Script {
     world: World,
     text: String,
@@ -59,7 +59,7 @@ impl Script {
     }
 }
 
-/// Outcome, and the texts that apply made.
+/// Formats the outcome with the texts that apply generated.
 fn texts(outcome: &Outcome) -> String {
     let (word, changes) = match outcome {
         Outcome::Rejected(rejection) => {
@@ -83,7 +83,7 @@ fn texts(outcome: &Outcome) -> String {
     format!("{word}: {}", texts.join(" | "))
 }
 
-/// The texts that a rejection holds; names and numbers are in the hash.
+/// Returns the texts in a rejection. The hash covers its names and numbers.
 fn of_rejection(rejection: &Rejection) -> Vec<&str> {
     match rejection {
         Rejection::InvalidArgument { field, why } => vec![field, why],

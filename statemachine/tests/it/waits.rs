@@ -1,4 +1,4 @@
-//! A drain that waits says for what, in its record and to who previews it; and what it waits for is what apply waits for.
+//! A waiting drain reports its blockers, in its record and in previews. They match the conditions that apply enforces.
 
 use meshkit_statemachine::{
     AdvanceDrain, BeginMoves, Check, Command, CordonPeer, DrainPeer, Hold, HoldShard, PlaceCopies, Rejection,
@@ -54,7 +54,7 @@ fn drain_of_1() -> Command {
 }
 
 #[test]
-fn a_drain_names_the_shards_that_are_held_and_the_peers_that_have_not_answered() {
+fn drain_detail_names_held_shards_and_unresponsive_peers() {
     let mut world = world(4, 40, 0, HandOff::Exclusive);
     for peer in 0..4 {
         world
@@ -92,7 +92,7 @@ fn a_drain_names_the_shards_that_are_held_and_the_peers_that_have_not_answered()
     assert_eq!(noted.detail, prepares);
     assert_eq!(noted.active_step(), Some(1), "no step is finished by it");
     assert_eq!(noted.terms.waiting_since_wall_ms, Some(world.now_ms));
-    // It is said once: what says nothing new is refused, and the controller knows that.
+    // An update with an unchanged detail is rejected, and the controller does not propose one.
     assert_eq!(drain::noted(&world.state.mesh, &noted), None);
     assert_eq!(world.run(advance(&world)).unwrap_err().code(), "peer_owns_shards");
 
@@ -106,7 +106,7 @@ fn a_drain_names_the_shards_that_are_held_and_the_peers_that_have_not_answered()
         detail.contains(&format!("p1 has not said that it stopped {}", moving[0])),
         "{detail}"
     );
-    // With each shard that has moved the record says what is left.
+    // Each completed move updates the detail.
     let stopped = end(&world, moving[0].index, StepEnd::Acknowledged);
     world.run(stopped).unwrap();
     let detail = operation(&world).detail;
@@ -119,7 +119,7 @@ fn a_drain_names_the_shards_that_are_held_and_the_peers_that_have_not_answered()
 }
 
 #[test]
-fn a_drain_names_the_namespace_whose_shards_nobody_can_take() {
+fn drain_detail_names_the_namespace_without_an_eligible_peer() {
     let mut world = world(3, 12, 0, HandOff::Exclusive);
     world.run(drain_of_1()).unwrap();
     for peer in [0, 2] {
@@ -134,7 +134,7 @@ fn a_drain_names_the_namespace_whose_shards_nobody_can_take() {
 }
 
 #[test]
-fn a_drain_waits_for_copies_too_and_is_not_proposed_before() {
+fn drain_does_not_advance_until_replicas_have_moved() {
     let mut world = world(3, 12, 1, HandOff::Exclusive);
     world.run(drain_of_1()).unwrap();
     while !owned(&world).is_empty() {
@@ -142,7 +142,7 @@ fn a_drain_waits_for_copies_too_and_is_not_proposed_before() {
     }
     let copied: Vec<ShardId> = world.state.mesh.copied_by(&peer_id(1)).cloned().collect();
     assert!(copied.len() > 1, "{copied:?}");
-    // A copy of a shard that is held is as good as any.
+    // A replica of a paused shard is moved like any other.
     world.run(hold(&copied[0], Hold::Pause)).unwrap();
     let waits = format!("owns nothing; waits for {} copies to be placed elsewhere", copied.len());
     assert_eq!(operation(&world).detail, waits);
@@ -166,7 +166,7 @@ fn a_drain_waits_for_copies_too_and_is_not_proposed_before() {
 }
 
 #[test]
-fn a_drain_that_nobody_could_follow_says_how_the_others_are() {
+fn drain_without_an_eligible_peer_reports_the_other_peers() {
     let mut world = world(3, 12, 0, HandOff::Exclusive);
     for (peer, to) in [(0, Health::Suspect), (2, Health::Alive)] {
         world.run(observe(&peer_id(peer), Health::Unknown, to)).unwrap();

@@ -1,4 +1,4 @@
-//! A mesh in memory with its rows, and commands for it.
+//! An in-memory mesh with its rows, and helpers that build commands.
 
 use std::collections::BTreeMap;
 
@@ -63,7 +63,7 @@ impl World {
         Self::begin(init_with(settings, FEATURE_LEVEL))
     }
 
-    /// A mesh that was begun by a program of this level.
+    /// Returns a mesh that was initialized at this feature level.
     pub fn at_level(level: u32) -> Self {
         Self::begin(init_with(Settings::default(), level))
     }
@@ -122,13 +122,13 @@ impl World {
         }
     }
 
-    /// All of one revision.
+    /// Returns the unit of a revision.
     pub fn unit(&self, revision: Revision) -> Option<Recorded> {
         let row = self.rows.get(&Table::History)?.get(&history_key(revision)[..])?;
         Some(Recorded::decode(row).unwrap())
     }
 
-    /// The command that signs the chain at a revision.
+    /// Returns the command that signs the chain at a revision.
     pub fn checkpoint(&self, revision: Revision) -> Command {
         CheckpointAudit {
             revision,
@@ -140,7 +140,7 @@ impl World {
         .into()
     }
 
-    /// What a node has after a restart, which has let go of all history below the floor.
+    /// Returns the state that a node loads after a restart, without the history below the floor.
     pub fn reload(&self) -> State {
         self.try_reload().unwrap()
     }

@@ -10,7 +10,7 @@ use crate::{
     record::{Joined, Kind, Peer, Shard},
 };
 
-/// The most shards of one batch.
+/// Maximum number of shards per batch.
 const BATCH_MAX: usize = 200;
 
 /// Fences the next batch of shards after a takeover. The peer gets no lease until the last batch is done.

@@ -7,7 +7,7 @@ use crate::{
     record::{Kind, Peer},
 };
 
-/// The most peers of one command. Even the largest records then fit into one unit.
+/// Maximum number of peers per command. Even the largest records then fit into one unit.
 const BATCH_MAX: usize = 12;
 
 /// Removes joined peers that have been dead for `join.forget_after` and hold nothing.

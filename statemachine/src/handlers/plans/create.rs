@@ -14,7 +14,7 @@ use crate::{
 
 /// The number of plans that are kept. Dropped plans stay in the history.
 pub const PLANS_KEPT: usize = 200;
-/// The most plans of operators that wait for approval at once.
+/// Maximum number of operators' plans that are pending at once.
 pub const PLANS_PENDING_MAX: u64 = 32;
 
 /// Stores a plan that the leader's planner made. In mode `auto`, a plan of the controller starts at once.

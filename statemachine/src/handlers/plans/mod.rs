@@ -22,7 +22,7 @@ use crate::{
     record::{Kind, Plan, PlanBody, PlanVerb},
 };
 
-/// Returns a plan whose state allows a verb.
+/// Returns the plan if its state allows `verb`.
 fn plan_for<'a>(view: &View<'a>, id: &PlanId, verb: PlanVerb) -> Result<(&'a Plan, &'a PlanBody), Rejection> {
     let both = view.mesh.plan(id).zip(view.mesh.plan_body(id));
     let (plan, body) = found(view, check::PLAN_EXISTS, both, Kind::Plan.word(), id.as_str())?;

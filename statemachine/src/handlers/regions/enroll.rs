@@ -23,7 +23,7 @@ pub struct EnrollCluster {
 }
 
 impl EnrollCluster {
-    /// The most API endpoints of a cluster.
+    /// Maximum number of API endpoints per cluster.
     pub const ENDPOINTS_MAX: usize = 32;
 }
 

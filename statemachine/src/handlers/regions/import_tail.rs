@@ -13,7 +13,7 @@ use crate::{
     rejection::check_range,
 };
 
-/// The most imports that are remembered.
+/// Maximum number of imports kept in the topology.
 const IMPORTS_MAX: usize = 64;
 const ID_BYTES_MAX: usize = 160;
 
@@ -43,7 +43,7 @@ pub enum ImportVerdict {
     ProcessedEarlier,
     /// Writes of this kind are never redone automatically.
     Unsupported,
-    /// The record is no longer as the write found it.
+    /// The record has changed since the original write.
     Conflict,
     /// An approval rule covers the write.
     NeedsApproval,
@@ -84,9 +84,9 @@ impl ImportVerdict {
 }
 
 impl ImportTail {
-    /// The most units of one page.
+    /// Maximum number of units per page.
     pub const UNITS_MAX: usize = 256;
-    /// The most bytes of one page's units.
+    /// Maximum total size of a page's units, in bytes.
     pub const BYTES_MAX: usize = 256 * 1024;
 
     fn decode(&self) -> Result<Vec<Unit>, Rejection> {

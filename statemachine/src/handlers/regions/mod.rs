@@ -27,7 +27,7 @@ use crate::{
 /// The feature level of these commands.
 const LEVEL: u32 = 3;
 
-/// The most timelines of a mesh. A unit holds the list twice, and must stay below [`crate::UNIT_BYTES_MAX`].
+/// Maximum number of timelines. A unit holds the list twice, and must stay below [`crate::UNIT_BYTES_MAX`].
 const TIMELINES_MAX: u64 = 3_000;
 /// The number of timelines from which planned failovers are refused. The rest is kept for emergencies.
 pub const PLANNED_TIMELINES_MAX: u64 = 2_000;

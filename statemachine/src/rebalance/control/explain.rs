@@ -16,7 +16,7 @@ use crate::{
     record::{Guardrail, GuardrailRule, PeerShare, PlanBody, RebalanceMode, RebalancerState},
 };
 
-/// The most peers that one explanation shows.
+/// Maximum number of peers in one explanation.
 const PEERS_MAX: usize = 100;
 
 /// The reasons why shards move or stay.

@@ -16,7 +16,7 @@ use crate::{
 
 /// A peer that cannot be filled for this long after its ramp is left to the plans for load.
 const FILL_WITHIN_MS: u64 = 3_600_000;
-/// The longest ramp that a proposal for load waits for.
+/// Maximum ramp duration that a proposal for load waits for.
 const SHORT_RAMP_MS: u64 = 600_000;
 
 /// A peer's ability to own shards at the previous observation.

@@ -20,7 +20,7 @@ fn attributes(pairs: &[(&str, &str)]) -> Attributes {
         .collect()
 }
 
-/// So many attributes.
+/// Returns `count` attributes.
 fn many(count: usize) -> Attributes {
     (0..count).map(|n| (format!("k{n}"), "v".to_owned())).collect()
 }
@@ -55,7 +55,7 @@ fn patch(labels: Attributes, remove: &[&str]) -> PatchPeer {
     }
 }
 
-/// The operation that drains a peer.
+/// Returns the operation that drains a peer.
 pub(super) fn drain_of(script: &Script, peer: u8) -> OperationId {
     script
         .world
@@ -73,7 +73,7 @@ fn newest(script: &Script) -> OperationId {
     operations.next().unwrap().id.clone()
 }
 
-/// Commands that meshes of every level take.
+/// Runs the commands that every level supports.
 pub(super) fn every_level(script: &mut Script) {
     peers(script);
     conditions(script);
@@ -389,7 +389,7 @@ pub(super) fn drains(script: &mut Script) {
     script.run(drain_many("zone=a", 4, true));
     script.run(CancelOperation { id: operation.clone() });
     script.run(AdvanceDrainPeers { operation, round: 1 });
-    // One that leaves a cluster its last peer, which comes back, and one that runs out of time.
+    // One drain leaves a cluster its last peer, which comes back, and one drain misses its deadline.
     script.run(register(6));
     script.run(drain_many("zone=a", 5, true));
     let operation = newest(script);
@@ -432,7 +432,7 @@ pub(super) fn unfinished_drains(script: &mut Script) {
             script.run(AdvanceDrain { operation, step });
         }
     };
-    // One is brought back, one is drained, and one runs out of the time that somebody else gave it.
+    // One peer is undrained, one is drained, and one misses a deadline that another request set.
     script.run(drain_many("batch=x", 2, true));
     let operation = newest(script);
     advance(script, &operation, 0);
@@ -448,7 +448,7 @@ pub(super) fn unfinished_drains(script: &mut Script) {
     let late = drain_of(script, 3);
     script.run(ExpireDrain { operation: late });
     advance(script, &operation, 2);
-    // The rest has to stay.
+    // The remaining peers must stay active.
     script.run(UndrainPeer { id: peer_id(2) });
     script.run(drain_many("batch=x", 1, false));
     let operation = newest(script);
@@ -492,7 +492,8 @@ pub(super) fn approvals(script: &mut Script) {
     script.run_as("carol", "in use", reject(&two));
     let three = staged(script.run_as("bob", "old", deregister(2)));
     script.run_as("bob", "", reject(&three));
-    // What changes meanwhile: the record, its being there, what the request would come to, and whether it may.
+    // Causes of staleness: the record changes, appears or disappears, the effects differ, or the request would be
+    // rejected.
     let changed = staged(script.run_as("bob", "", deregister(2)));
     script.run(CordonPeer { id: peer_id(2) });
     script.run_as("carol", "", approve(&changed, Scope::Admin));
@@ -551,7 +552,7 @@ pub(super) fn others(script: &mut Script) {
         seen: vec![(peer_id(1), Health::Unknown, Health::Alive); 501],
     };
     script.run(too_many);
-    // Records before and after are over the limit together.
+    // The records before and after together exceed the unit's size limit.
     let fat: Attributes = (0..64).map(|n| (format!("k{n}"), "v".repeat(256))).collect();
     for peer in 0..20 {
         let (labels, metadata) = (fat.clone(), fat.clone());
@@ -564,7 +565,7 @@ pub(super) fn others(script: &mut Script) {
         script.run(RegisterPeer { id, spec });
     }
     script.run(seen(20, Health::Unknown, Health::Alive));
-    // More idempotency keys than are remembered, of one principal and of all.
+    // Exceed the limits on idempotency keys, per principal and in total.
     let keyed = |script: &Script, n: u32| {
         let mut proposal = script.world.proposal(CordonPeer { id: peer_id(1) }.into());
         let (key, request) = (format!("key-{n}"), Hash([1; 32]));

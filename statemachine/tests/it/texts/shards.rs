@@ -1,5 +1,5 @@
-//! Namespaces, shards, their moves, and the drains that wait for them. Shards are placed here, not by a planner, which
-//! may think otherwise one day.
+//! Namespaces, shards, moves, and the drains that wait for them. Placements are hard-coded, so that planner changes do
+//! not affect these texts.
 
 use meshkit_statemachine::{
     AdvanceDrain, AdvanceReshape, ApproveStaged, BeginMoves, CancelOperation, CordonPeer, CreateNamespace,
@@ -47,7 +47,7 @@ fn operation(script: &Script, name: &str) -> OperationId {
     namespace.operation.clone().unwrap()
 }
 
-/// One batch of the work on a namespace: the owner and the copy of each shard that is made.
+/// Runs one batch of a namespace's operation, with the owner and the replica of each new shard.
 fn shape(script: &mut Script, name: &str, placements: &[(u8, Option<u8>)]) {
     let operation = operation(script, name);
     let done = script.world.state.mesh.operation(&operation).unwrap().done;
@@ -62,7 +62,7 @@ fn shape(script: &mut Script, name: &str, placements: &[(u8, Option<u8>)]) {
     });
 }
 
-/// Peers 1 to 4, and `orders` with shards of the first two and copies at the third.
+/// Registers peers 1 to 4, and creates `orders` with owners on the first two and replicas on the third.
 fn orders(script: &mut Script) {
     for peer in 1..=4 {
         script.run(register(peer));
@@ -96,7 +96,7 @@ fn hold(script: &mut Script, index: u32, hold: Hold) {
     script.run(HoldShard { id, hold });
 }
 
-/// Ends the step that the move of a shard is at.
+/// Ends the current step of a shard's move.
 fn end(script: &mut Script, index: u32, end: StepEnd, by: Option<(PeerId, FencingToken)>) {
     let moving = shard(script, index).moving.unwrap();
     let (begun, step) = (moving.begun, moving.step);
@@ -169,7 +169,7 @@ pub(super) fn namespaces(script: &mut Script) {
     script.run(SetNamespacePolicy { id: id("none"), policy });
     observe(script, &[1, 2], Health::Unknown, Health::Alive);
     script.run(delete("orders", true));
-    // Its name stays until no peer can serve by a lease.
+    // The namespace keeps its name until all leases have expired.
     shape(script, "orders", &[]);
     shape(script, "orders", &[]);
     script.world.now_ms += 600_000;
@@ -276,7 +276,7 @@ pub(super) fn reshapes(script: &mut Script) {
     script.run(reshape(spec(5, 1), owners(&[0; 5]), None));
     script.run(reshape(ring(), owners(&[0; 3]), None));
     script.run(reshape(ring(), owners(&[9; 4]), None));
-    script.run(reshape(ring(), owners(&[Target::NOBODY; 4]), None));
+    script.run(reshape(ring(), owners(&[Target::NO_OWNER; 4]), None));
     script.run(reshape(ring(), owners(&[1, 1, 0, 0]), Some(10)));
     script.run(CordonPeer { id: peer_id(4) });
     script.run(reshape(ring(), owners(&[2; 4]), Some(1_000)));
@@ -322,7 +322,7 @@ pub(super) fn drains(script: &mut Script) {
     hold(script, 0, Hold::Resume);
     send(script, 0, 4);
     end(script, 0, StepEnd::TimedOut, None);
-    // The last that could take shards go.
+    // Remove the last peers that could take shards.
     for peer in [2, 4] {
         script.run(CordonPeer { id: peer_id(peer) });
     }
@@ -341,7 +341,7 @@ pub(super) fn drains(script: &mut Script) {
         end(script, index, StepEnd::Acknowledged, None);
         end(script, index, StepEnd::Acknowledged, None);
     }
-    // What is left is a copy.
+    // Only a replica remains.
     script.run(advance(&first, 1));
     script.world.now_ms += 900_000;
     script.run(ExpireDrain { operation: first });
@@ -354,10 +354,10 @@ pub(super) fn drains(script: &mut Script) {
     for step in [1, 2] {
         script.run(advance(&again, step));
     }
-    // A request that would come to something else: its peer has other shards by now.
+    // This request's effects change, because its peer's shards change after staging.
     set(script, &[("approvals.peers.drain", 1)]);
     let Outcome::Staged { approval, .. } = script.run_as("bob", "", DrainPeer { id: peer_id(4) }) else {
-        panic!("nobody has to agree")
+        panic!("the request was not staged")
     };
     send(script, 2, 4);
     end(script, 2, StepEnd::Acknowledged, None);

@@ -1,4 +1,4 @@
-//! The sentence of every rejection: a request that waited for approval and would be refused keeps it.
+//! Pins the text of every rejection. A staged request that would be rejected stores this text.
 
 use std::{collections::BTreeSet, fmt::Write as _};
 

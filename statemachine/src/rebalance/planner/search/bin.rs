@@ -122,7 +122,8 @@ impl Bin {
         self.outside_at(self.load)
     }
 
-    /// Returns the distance from the band that the plan answers for: all of a due peer's, and what it added to another's.
+    /// Returns the distance from the band that counts against the plan: all of a due peer's, and any increase of
+    /// another's.
     pub fn unsettled(&self) -> u64 {
         let excused = if self.due { 0 } else { self.outside_at(self.start_load) };
         self.outside().saturating_sub(excused)

@@ -9,7 +9,7 @@ use super::{
     swap,
 };
 
-/// The most movable shards, and the most pinned ones, that are examined per route.
+/// Maximum number of movable shards, and of pinned ones, that are examined per route.
 const SHARDS_MAX: usize = 256;
 
 /// Returns the most relevant obstacle. If that is a pinned shard, returns all pinned shards that would help.

@@ -10,9 +10,9 @@ use super::{
     problem::{Mobility, Problem},
 };
 
-/// The most partners of one step.
+/// Maximum number of partners per step.
 const PARTNERS_MAX: usize = 32;
-/// The most partners of one kind.
+/// Maximum number of partners of one kind.
 const PER_KIND_MAX: usize = 8;
 
 #[derive(Debug, Clone, Copy, Default)]

@@ -28,9 +28,9 @@ pub struct Group {
     pub trigger_percent: u64,
     /// Its shards move only while that peer is farther than this from its share, in percent.
     pub band_percent: u64,
-    /// The most of its shards that move.
+    /// Maximum number of its shards that move.
     pub moves_max: u64,
-    /// The most of its shards that move only to make room, as the lighter half of a swap.
+    /// Maximum number of its shards that move only to make room, as the lighter half of a swap.
     pub extra_moves_max: u64,
 }
 
@@ -79,9 +79,9 @@ pub struct Problem {
     pub band_percent: u64,
     /// The distance from its share at which a peer would become due, in percent.
     pub trigger_percent: u64,
-    /// The least gain of a move, in thousandths of its source's share.
+    /// Minimum gain of a move, in thousandths of its source's share.
     pub gain_permille: u64,
-    /// The most moves.
+    /// Maximum number of moves.
     pub moves_max: usize,
 }
 

@@ -8,9 +8,9 @@ use super::{
     problem::Reason,
 };
 
-/// The most shards of a source that are tried per route.
+/// Maximum number of a source's shards that are tried per route.
 const HEAVY_MAX: usize = 16;
-/// The most shards of a target that are tried, on each side of the ideal load.
+/// Maximum number of a target's shards that are tried, on each side of the ideal load.
 const LIGHT_MAX: usize = 8;
 
 /// A swap that passes the acceptance rule.
