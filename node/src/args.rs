@@ -28,12 +28,12 @@ pub fn output_path() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().map(api_input::path::expand)
 }
 
-/// A node of a MeshKit cluster.
+/// Runs a node of a MeshKit cluster.
 ///
-/// Exit codes: 0 stopped, 1 failed otherwise, 2 configuration or command line, 3 data directory locked, foreign or
-/// newer, 4 corruption, 5 disk failure, 6 removed from the cluster.
+/// Exit codes: 0 clean stop, 1 other failure, 2 invalid configuration or command line. 3 data directory locked, of
+/// another node or of a newer release. 4 corruption, 5 disk failure, 6 removed from the cluster.
 ///
-/// Files: `-` is standard input where a file is read, and standard output where one is written.
+/// A file name of `-` means standard input for reading, and standard output for writing.
 #[derive(Debug, Parser)]
 #[command(
     name = "meshkit-node",
@@ -42,46 +42,47 @@ pub fn output_path() -> impl TypedValueParser<Value = PathBuf> {
     args_conflicts_with_subcommands = true
 )]
 pub struct Args {
-    /// The node's configuration file; runs the node.
+    /// Run a node with this configuration file.
     #[arg(long, value_name = "FILE", value_parser = input_file())]
     pub config: Option<PathBuf>,
 
-    /// Only check the configuration, and the files it names; run nothing.
+    /// Check the configuration and the files that it names, then exit.
     #[arg(long, requires = "config")]
     pub check_config: bool,
 
-    /// End when the process with this id, our parent, does.
+    /// Exit when the parent process, which must have this id, exits.
     #[arg(long, value_name = "PID", hide = true, global = true)]
     pub die_with_parent: Option<i32>,
 
-    /// Something else than running a node.
+    /// The subcommand. Without one, the program runs a node.
     #[command(subcommand)]
     pub command: Option<Command>,
 }
 
-/// What the program does besides running a node.
+/// The subcommands of `meshkit-node`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Make the data directory of the first node of a new mesh or region. On one node only; the others
-    /// start with empty directories and are found by it.
+    /// Create the data directory of the first node of a new mesh or region. Run this on one node only. The other nodes
+    /// start with empty directories, and the first node contacts them.
     Init {
         /// The node's configuration file.
         #[arg(long, value_name = "FILE", value_parser = input_file())]
         config: PathBuf,
     },
-    /// Make the data directory of the first node of a new cluster from a backup. The directory has to be empty. Without
+    /// Restore a backup into the empty data directory of the first node of a new cluster. Without --confirm, only check
+    /// the backup and print the plan.
     /// --confirm, check the backup and say what would be done.
     Restore(restore::Options),
-    /// Go on with one node after a majority of its cluster was lost for good. Works on the directory of a node that does
-    /// not run. Without --confirm, say what may be lost and change nothing.
+    /// Continue with a single node after the permanent loss of quorum. The node must be stopped. Without --confirm,
+    /// only print which writes may be lost.
     Recover(recover::Options),
-    /// Become a member of a cluster that is there, with a token from `mesh members invite`, and run. May be repeated;
-    /// once the node is a member, --config alone starts it.
+    /// Join an existing cluster with a token from `mesh members invite`, and run the node. Safe to repeat. Once the
+    /// node is a member, --config alone starts it.
     Join {
         /// The node's configuration file.
         #[arg(long, value_name = "FILE", value_parser = input_file())]
         config: PathBuf,
-        /// The file with the token.
+        /// The file that contains the join token.
         #[arg(long, value_name = "FILE", value_parser = secret_file())]
         token_file: PathBuf,
     },
@@ -90,16 +91,16 @@ pub enum Command {
     /// Show configuration.
     #[command(subcommand)]
     Config(ConfigCommand),
-    /// Make certificates, signing keys and tokens. Works offline.
+    /// Create certificates, signing keys and tokens. Works offline.
     #[command(subcommand)]
     Certs(certs::command::Command),
-    /// Run a whole mesh on this machine, to try things.
+    /// Run a complete development mesh on this machine.
     Dev(dev::Options),
 }
 
 /// `meshkit-node config …`
 #[derive(Debug, Subcommand)]
 pub enum ConfigCommand {
-    /// Print every key with its documentation and default, as a file that can be used.
+    /// Print a configuration file with every key, its documentation and its default.
     PrintDefault,
 }

@@ -1,8 +1,8 @@
-//! The data directory: one node's, one process's at a time.
+//! The data directory. It belongs to one node, and only one process uses it at a time.
 //!
 //! ```text
 //! <data_dir>/LOCK       held by the process that uses the directory
-//! <data_dir>/IDENTITY   whose directory this is; checksummed, replaced whole
+//! <data_dir>/IDENTITY   the directory's owner; checksummed, replaced atomically
 //! <data_dir>/log/       the log store
 //! <data_dir>/state/     the state store
 //! ```
@@ -20,16 +20,16 @@ use serde::{Deserialize, Serialize};
 use statemachine::cluster::Incarnation;
 use statemachine::codec::{self, Format};
 
-pub use self::filling::Filling;
+pub use self::filling::RestoreDirectory;
 use crate::certs::files::{self, Secrecy};
 use crate::config::Config;
 use crate::exit::{Exit, Failure};
 use crate::folders;
 
-/// First line of the marker file; behind it comes the version of [`Format::Directory`].
+/// Prefix of the marker file's first line. The version of [`Format::Directory`] follows it.
 const HEADER: &str = "meshkit-data-directory ";
 
-/// Whose directory it is. Releases may add members: one that does not know them keeps them.
+/// Identifies the owner of the directory. Releases may add fields, and other releases preserve them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Marker {
     /// The mesh.
@@ -38,22 +38,22 @@ pub struct Marker {
     pub cluster: String,
     /// The node.
     pub node: u64,
-    /// Drawn at random when the directory was made: an old copy has the same, a new one not.
+    /// A random id chosen when the directory was created. A copy has the same id, a new directory a different one.
     pub directory: String,
-    /// How often a process has started on it.
+    /// Number of process starts on this directory.
     pub boots: u64,
-    /// Whether it was made by `init`, for the node that founds the cluster.
+    /// True if `init` created the directory, so this node founds the cluster.
     pub founder: bool,
-    /// Members of another release, as they were.
+    /// Fields written by another release, preserved unchanged.
     #[serde(flatten)]
     pub others: BTreeMap<String, serde_json::Value>,
 }
 
 impl Marker {
-    /// The life of the directory, as the cluster knows it. `life` is drawn at random, once for each process.
+    /// Returns the incarnation that the cluster knows this directory by. `life` is random and new for each process.
     pub fn incarnation(&self, life: u64) -> Incarnation {
         Incarnation {
-            // Written by this program as 32 hexadecimal digits; anything else stands for a directory that nobody knows.
+            // This program writes 32 hexadecimal digits. Any other value counts as an unknown directory.
             directory: u128::from_str_radix(&self.directory, 16).unwrap_or_default(),
             boots: self.boots,
             life,
@@ -66,27 +66,27 @@ impl Marker {
 pub struct DataDirectory {
     path: PathBuf,
     marker: Marker,
-    /// Released with the process, however it ends.
+    /// The lock is released when the process ends, even after a crash.
     _lock: File,
 }
 
 impl DataDirectory {
-    /// Makes the directory of the node that founds a cluster (`meshkit-node init`).
+    /// Creates the directory of the node that founds a cluster (`meshkit-node init`).
     ///
     /// # Errors
-    /// Where a node has data already, or the directory cannot be made or used.
+    /// The directory already holds a node's data, or cannot be created or used.
     pub fn init(config: &Config) -> Result<Self, Failure> {
         let path = &config.node.data_dir;
         let lock = lock(path)?;
         refuse_unfinished(path)?;
         if let Some(marker) = read_marker(path)? {
-            let whose = format!(
+            let owner = format!(
                 "node {} of cluster {} of mesh {}",
                 marker.node, marker.cluster, marker.mesh
             );
             return Err(refused(
                 path,
-                &format!("holds the data of {whose} already; init makes only new ones"),
+                &format!("already holds the data of {owner}; init needs an empty directory"),
             ));
         }
         refuse_stores_without_marker(path)?;
@@ -102,11 +102,11 @@ impl DataDirectory {
         })
     }
 
-    /// Takes the directory into use, and makes it if there is none.
+    /// Opens and locks the directory, creating it if necessary.
     ///
     /// # Errors
-    /// Exit 3 when it is locked, another node's or of a newer format; 4 when its marker is
-    /// damaged; 5 when it cannot be written.
+    /// Exit 3 if it is locked, belongs to another node or has a newer format. Exit 4 if its marker is damaged, and 5 if
+    /// it cannot be written.
     pub fn open(config: &Config) -> Result<Self, Failure> {
         let path = &config.node.data_dir;
         let lock = lock(path)?;
@@ -135,10 +135,10 @@ impl DataDirectory {
         })
     }
 
-    /// Takes a directory into use that is a node's already.
+    /// Opens and locks a directory that already holds a node's data.
     ///
     /// # Errors
-    /// As [`DataDirectory::open`]; exit 3 also where it is nobody's.
+    /// As [`DataDirectory::open`]. Also exit 3 if it holds no node's data.
     pub fn open_existing(config: &Config) -> Result<Self, Failure> {
         let path = &config.node.data_dir;
         if !marker_path(path).exists() {
@@ -147,17 +147,17 @@ impl DataDirectory {
         Self::open(config)
     }
 
-    /// Whose it is.
+    /// Returns the marker that identifies its owner.
     pub fn marker(&self) -> &Marker {
         &self.marker
     }
 
-    /// Where a store is kept.
+    /// Returns the path of a store.
     pub fn store(&self, name: &str) -> PathBuf {
         self.path.join(name)
     }
 
-    /// The directory itself.
+    /// Returns the directory's path.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -168,7 +168,7 @@ fn refused(path: &Path, why: &str) -> Failure {
 }
 
 fn disk(path: &Path, doing: &str, error: &io::Error) -> Failure {
-    // Being refused by permissions or a missing parent is the operator's mistake, not the disk's.
+    // Missing permissions or a missing parent are setup errors, not disk failures.
     let exit = match error.kind() {
         io::ErrorKind::PermissionDenied | io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => Exit::Directory,
         _ => Exit::Disk,
@@ -178,15 +178,15 @@ fn disk(path: &Path, doing: &str, error: &io::Error) -> Failure {
 
 /// Creates a data directory if it is missing, and locks it until the returned file is dropped.
 pub(crate) fn lock(path: &Path) -> Result<File, Failure> {
-    // Records and the audit trail are for those who hold a scope, not for everybody on the machine.
-    folders::create(path).map_err(|error| disk(path, "cannot be made", &error))?;
+    // Records and the audit trail require a scope, so other local users must not read them.
+    folders::create(path).map_err(|error| disk(path, "cannot be created", &error))?;
     let mut file = OpenOptions::new()
         .read(true)
         .write(true)
         .create(true)
         .truncate(false)
         .open(path.join("LOCK"))
-        .map_err(|error| disk(path, "its LOCK file cannot be opened", &error))?;
+        .map_err(|error| disk(path, "cannot open LOCK", &error))?;
     match flock(&file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => {}
         Err(rustix::io::Errno::WOULDBLOCK) => {
@@ -204,7 +204,7 @@ pub(crate) fn lock(path: &Path) -> Result<File, Failure> {
         }
         Err(error) => return Err(disk(path, "cannot be locked", &error.into())),
     }
-    // For people who wonder who holds the lock. Not being able to say it harms nobody.
+    // The process id only helps to identify the lock holder, so a failed write is ignored.
     let _ = file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id()));
     Ok(file)
 }
@@ -212,7 +212,7 @@ pub(crate) fn lock(path: &Path) -> Result<File, Failure> {
 fn fresh(config: &Config) -> Result<Marker, Failure> {
     let mut id = [0_u8; 16];
     aws_lc_rs::rand::fill(&mut id)
-        .map_err(|_| Failure::new(Exit::Failed, "the operating system gives no randomness"))?;
+        .map_err(|_| Failure::new(Exit::Failed, "cannot get random bytes from the operating system"))?;
     Ok(Marker {
         mesh: config.mesh.id.clone(),
         cluster: config.mesh.cluster.clone(),
@@ -245,10 +245,10 @@ fn check_owner(path: &Path, found: &Marker, config: &Config) -> Result<(), Failu
     Ok(())
 }
 
-/// What a restore fills may be emptied by the next one until it is done, so nothing may be put into it before.
+/// Rejects a directory with an unfinished restore. The next restore may empty it, so a node must not write to it.
 fn refuse_unfinished(path: &Path) -> Result<(), Failure> {
     if filling::is_unfinished(path) {
-        let why = "holds a restore that was not finished: run `meshkit-node restore` again, or empty it";
+        let why = "holds an unfinished restore: run `meshkit-node restore` again, or empty it";
         return Err(refused(path, why));
     }
     Ok(())
@@ -260,8 +260,8 @@ fn refuse_stores_without_marker(path: &Path) -> Result<(), Failure> {
             return Err(Failure::new(
                 Exit::Corrupt,
                 format!(
-                    "{}: missing, though the store {store}/ beside it is there. If this node's disk was damaged, \
-                     empty the directory and let the node be rebuilt by the others",
+                    "{}: missing, but the store {store}/ exists. If this node's disk was damaged, \
+                     empty the directory and let the other nodes rebuild this one",
                     marker_path(path).display()
                 ),
             ));
@@ -279,14 +279,14 @@ fn read_marker(path: &Path) -> Result<Option<Marker>, Failure> {
     let text = match std::fs::read(&file) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(disk(path, "its IDENTITY cannot be read", &error)),
+        Err(error) => return Err(disk(path, "cannot read IDENTITY", &error)),
     };
     decode(&text).map(Some).map_err(|unreadable| match unreadable {
         Unreadable::Unknown(error) => refused(path, &error.to_string()),
         Unreadable::Damaged(why) => Failure::new(
             Exit::Corrupt,
             format!(
-                "{}: {why}. Nothing was changed. Empty the directory and let the node be rebuilt by the others, or \
+                "{}: {why}. Nothing was changed. Empty the directory and let the other nodes rebuild this one, or \
                  restore the file",
                 file.display()
             ),
@@ -297,22 +297,23 @@ fn read_marker(path: &Path) -> Result<Option<Marker>, Failure> {
 fn write_marker(path: &Path, marker: &Marker) -> Result<(), Failure> {
     let text = encode(marker)?;
     files::replace(&marker_path(path), text.as_bytes(), Secrecy::Public)
-        .map_err(|error| disk(path, "its IDENTITY cannot be written", &error))
+        .map_err(|error| disk(path, "cannot write IDENTITY", &error))
 }
 
-/// Why a marker could not be read.
+/// The reason why a marker cannot be read.
 #[derive(Debug, PartialEq, Eq)]
 enum Unreadable {
-    /// It is whole, and of a version that another release reads.
+    /// The marker is intact, but has a version that this release does not read.
     Unknown(codec::Error),
     Damaged(String),
 }
 
-/// Header with version, one line of JSON, one line with the SHA-256 of what is above it. It is written before the mesh's
-/// feature level is known, so in the version that programs of every level read.
+/// Encodes a marker: a header with the version, one line of JSON, and one line with the SHA-256 of both.
+///
+/// The marker is written before the mesh's feature level is known, so it uses the version that every level reads.
 fn encode(marker: &Marker) -> Result<String, Failure> {
     let json = serde_json::to_string(marker)
-        .map_err(|error| Failure::new(Exit::Failed, format!("the data directory's marker: {error}")))?;
+        .map_err(|error| Failure::new(Exit::Failed, format!("cannot encode IDENTITY: {error}")))?;
     let version = Format::Directory.version(1);
     let body = format!("{HEADER}{version}\n{json}\n");
     let sum = hex(digest::digest(&digest::SHA256, body.as_bytes()).as_ref());
@@ -327,7 +328,7 @@ fn decode(bytes: &[u8]) -> Result<Marker, Unreadable> {
     let version = header
         .strip_prefix(HEADER)
         .and_then(|version| version.parse::<u64>().ok());
-    let version = version.ok_or_else(|| damaged("does not begin as a data directory's marker does"))?;
+    let version = version.ok_or_else(|| damaged("has an invalid header"))?;
     let (body, sum) = text
         .rsplit_once("sha256 ")
         .ok_or_else(|| damaged("is truncated: its checksum is missing"))?;
@@ -335,10 +336,10 @@ fn decode(bytes: &[u8]) -> Result<Marker, Unreadable> {
     if sum != expected {
         return Err(damaged("its checksum does not match its content"));
     }
-    // Only now is the version known to be as it was written. What an earlier one says otherwise is converted here.
+    // The version can be trusted only after the checksum. Conversions from earlier versions belong here.
     Format::Directory.check(version).map_err(Unreadable::Unknown)?;
     let json = lines.next().unwrap_or_default();
-    serde_json::from_str(json).map_err(|error| damaged(&format!("its content is not a marker: {error}")))
+    serde_json::from_str(json).map_err(|error| damaged(&format!("has invalid content: {error}")))
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -358,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_is_one_process_at_a_time() {
+    fn directory_is_locked_by_one_process_at_a_time() {
         let dir = tempfile::tempdir().unwrap();
         let held = DataDirectory::open(&config(dir.path(), 1)).unwrap();
         let refused = DataDirectory::open(&config(dir.path(), 1)).unwrap_err();
@@ -417,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_format_is_refused_as_such() {
+    fn newer_format_is_rejected_as_unsupported_not_corrupt() {
         let body = format!("{HEADER}9\nwhatever comes\n");
         let sum = hex(digest::digest(&digest::SHA256, body.as_bytes()).as_ref());
         let dir = tempfile::tempdir().unwrap();
@@ -430,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn members_that_another_release_wrote_are_kept() {
+    fn unknown_marker_fields_are_preserved() {
         let dir = tempfile::tempdir().unwrap();
         drop(DataDirectory::open(&config(dir.path(), 1)).unwrap());
         let file = marker_path(dir.path());

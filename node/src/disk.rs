@@ -1,8 +1,8 @@
-//! The disk under the data directory: how much of it is left, and the reserve that is kept on it.
+//! Monitors the free space under the data directory, and manages the ballast.
 //!
-//! A node that runs out of space in the middle of a write has to stop. So it stops taking mutations well before, at the
-//! soft mark, and holds a file in reserve, the ballast, whose space it gives back at the hard mark: votes, entries that
-//! a majority has already accepted, purging and snapshots then still have somewhere to go.
+//! A node that runs out of space during a write must stop. To avoid that, it rejects mutations below the soft mark. It
+//! also reserves space in a file, the ballast, and deletes that file at the hard mark. This leaves room for votes,
+//! committed entries, log purging and snapshots.
 
 mod ballast;
 mod gauge;
@@ -16,30 +16,30 @@ use raft::{Health, Threads};
 
 pub use gauge::{Marks, Reserve};
 
-/// What a file system has.
+/// The size and free space of a file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Space {
     /// Bytes that this process may still write.
     pub free_bytes: u64,
-    /// All of its bytes.
+    /// Total size in bytes.
     pub total_bytes: u64,
 }
 
-/// A disk with a reserve on it.
+/// A disk on which space can be reserved.
 pub trait Disk: Send + Sync + 'static {
-    /// What is left, measured now.
+    /// Measures the space.
     ///
     /// # Errors
-    /// It cannot be measured.
+    /// The file system cannot be queried.
     fn space(&self) -> io::Result<Space>;
 
-    /// Bytes that the reserve holds now.
+    /// Returns the number of reserved bytes.
     fn reserved_bytes(&self) -> u64;
 
-    /// Makes the reserve this large; 0 gives its space back. A large reserve may take several calls.
+    /// Resizes the reserve; 0 releases it. A large reserve may take several calls.
     ///
     /// # Errors
-    /// There is no room, or the disk fails. The reserve is then as it was, or gone.
+    /// The disk is full or fails. The reserve is then unchanged or removed.
     fn reserve(&self, bytes: u64) -> io::Result<()>;
 }
 
@@ -51,7 +51,7 @@ pub struct DataDisk {
 }
 
 impl DataDisk {
-    /// The disk that this directory is on.
+    /// Returns the disk that holds `directory`.
     pub fn new(directory: &Path) -> Self {
         Self {
             directory: directory.to_owned(),
@@ -78,55 +78,55 @@ impl Disk for DataDisk {
     }
 }
 
-/// Measures once, and gives the reserve back or makes it as that says. Blocks.
+/// Measures the space once, then releases or creates the reserve as needed. Blocks.
 pub fn look(disk: &dyn Disk, marks: &Marks, health: &Health) {
     let space = match disk.space() {
         Ok(space) => space,
         Err(error) => {
-            tracing::warn!(%error, "the space on the disk could not be measured");
+            tracing::warn!(%error, "cannot measure free disk space");
             return;
         }
     };
     let was = health.disk();
-    let (found, reserve) = gauge::judge(marks, space, disk.reserved_bytes(), was.is_some_and(|was| was.short));
+    let (found, reserve) = gauge::evaluate(marks, space, disk.reserved_bytes(), was.is_some_and(|was| was.short));
     if found.short != was.is_some_and(|was| was.short) {
         let (free, mark) = (found.free_bytes, found.mark_bytes);
         if found.short {
             tracing::warn!(
                 free,
                 mark,
-                "the disk is nearly full: no mutations are taken, and leading is left to others"
+                "disk nearly full: rejecting mutations and giving up leadership"
             );
         } else {
-            tracing::info!(free, mark, "there is space on the disk again");
+            tracing::info!(free, mark, "disk space recovered");
         }
     }
     health.set_disk(found);
     let set = match reserve {
         Reserve::Keep => Ok(()),
         Reserve::Release => {
-            tracing::warn!(free = space.free_bytes, "the disk is full: the ballast is given up");
+            tracing::warn!(free = space.free_bytes, "disk full: releasing the ballast");
             disk.reserve(0)
         }
         Reserve::Make => disk.reserve(marks.ballast_bytes),
     };
     if let Err(error) = set {
-        tracing::warn!(%error, "the ballast could not be changed");
+        tracing::warn!(%error, "cannot resize the ballast");
     }
 }
 
-/// Gives the reserve back before the stores are opened, where that is what it takes to open them. Blocks.
+/// Releases the reserve before the stores are opened, if the disk is below the hard mark. Blocks.
 pub fn before_opening(disk: &dyn Disk, marks: &Marks) {
     let Ok(space) = disk.space() else { return };
-    if let (_, Reserve::Release) = gauge::judge(marks, space, disk.reserved_bytes(), true) {
-        tracing::warn!(free = space.free_bytes, "the disk is full: the ballast is given up");
+    if let (_, Reserve::Release) = gauge::evaluate(marks, space, disk.reserved_bytes(), true) {
+        tracing::warn!(free = space.free_bytes, "disk full: releasing the ballast");
         if let Err(error) = disk.reserve(0) {
-            tracing::warn!(%error, "the ballast could not be given up");
+            tracing::warn!(%error, "cannot release the ballast");
         }
     }
 }
 
-/// Looks at the disk again and again, until the task is ended.
+/// Checks the disk periodically until the task is aborted.
 pub async fn watch(disk: Arc<dyn Disk>, marks: Marks, every: Duration, health: Arc<Health>, threads: Threads) {
     loop {
         let (disk, health) = (disk.clone(), health.clone());
@@ -134,7 +134,7 @@ pub async fn watch(disk: Arc<dyn Disk>, marks: Marks, every: Duration, health: A
         match threads {
             Threads::Own => {
                 if let Err(error) = tokio::task::spawn_blocking(work).await {
-                    tracing::warn!(%error, "the disk could not be looked at");
+                    tracing::warn!(%error, "disk check failed");
                 }
             }
             Threads::Inline => work(),

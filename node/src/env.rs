@@ -1,7 +1,7 @@
-//! What a node needs of the machine it runs on.
+//! A node's dependencies on its machine.
 //!
-//! Production fills this in over RocksDB, TLS and the system's clock; a simulation over a
-//! simulated disk and network. Nothing behind it touches the machine in any other way.
+//! Production implements them with RocksDB, TLS and the system clock. A simulation uses a simulated disk and network.
+//! The node accesses the machine in no other way.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -28,43 +28,43 @@ pub struct Env {
     pub log: Arc<dyn Engine>,
     /// The engine of the state store.
     pub state: Arc<dyn Engine>,
-    /// Where clients and other nodes reach the API.
+    /// The API listener, for clients and other nodes.
     pub api: Box<dyn Listen>,
-    /// The same over QUIC, where HTTP/3 is served; none in a simulation.
+    /// The API's QUIC listener, if HTTP/3 is served. `None` in a simulation.
     pub quic: Option<Box<dyn QuicListen>>,
-    /// Where other nodes reach consensus.
+    /// The Raft listener.
     pub raft: Box<dyn Listen>,
-    /// How this node reaches others.
+    /// Opens connections to other nodes.
     pub dial: Arc<dyn Dial>,
-    /// Its clocks.
+    /// The monotonic and wall clocks.
     pub clock: Arc<dyn Clock>,
-    /// All randomness of the node follows from this.
+    /// The source of all the node's randomness.
     pub rng: Box<dyn RngCore + Send>,
-    /// Where what blocks is run.
+    /// The threads that run blocking work.
     pub threads: Threads,
     /// The scorers that turn heartbeats into load while this node leads.
     pub scorers: Scorers,
     /// Signs with the node's key.
     pub signer: Arc<dyn Signer>,
-    /// Knows who callers are; whoever fills this in may replace its rules while the node runs.
+    /// Authenticates clients. The creator of the `Env` may replace its rules while the node runs.
     pub auth: Arc<Authenticator>,
-    /// Alarms about the machine, asked for whenever somebody looks.
+    /// Returns the current alarms about the machine.
     pub alarms: Arc<dyn Fn() -> Vec<Alarm> + Send + Sync>,
-    /// What ends first among the certificates in use, asked for whenever somebody looks.
+    /// Returns the earliest expiry among the certificates in use.
     pub certificate_expiry: Arc<dyn Fn() -> Option<CertificateExpiry> + Send + Sync>,
     /// The disk under the data directory.
     pub disk: Arc<dyn Disk>,
-    /// What an operator can look into and turn on the node; none in a simulation.
+    /// Diagnostics and log level control for operators. `None` in a simulation.
     pub inspect: Option<Arc<dyn Inspect>>,
-    /// The SHA-256 fingerprints of the authorities in use, asked for whenever somebody is invited.
+    /// Returns the SHA-256 fingerprints of the trusted CAs, for join tokens.
     pub authorities: Arc<dyn Fn() -> Vec<String> + Send + Sync>,
-    /// The life of the data directory that this node runs on.
+    /// The incarnation of this node's data directory.
     pub incarnation: Incarnation,
-    /// The files that the audit trail is written to on this node; none where it keeps none, and in a simulation.
+    /// The local audit files. `None` if they are turned off, and in a simulation.
     pub audit_log: Option<audit_log::Log>,
-    /// The only nodes that this one speaks with before it has a membership; `None`: every node of its cluster.
+    /// The only nodes that this node talks to before it has a membership. `None` allows every node of its cluster.
     pub pinned: Option<Vec<NodeId>>,
-    /// Whether this node founds its cluster: its data directory was made by `init`.
+    /// True if this node founds its cluster, because `init` created its data directory.
     pub founder: bool,
     /// HTTP/3 and attestation on the links to other clusters.
     pub link: link::Options,

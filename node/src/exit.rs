@@ -1,22 +1,22 @@
-//! How the process ends, as a supervisor sees it.
+//! Exit codes, and the failures that cause them.
 
 use std::fmt;
 use std::process::ExitCode;
 
 use raft::{Fatal, FatalKind};
 
-/// The exit codes. A supervisor restarts on none of 2 to 6: a person has to look first.
+/// The exit codes. A supervisor must not restart the node after codes 2 to 6, which need an operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
-    /// Stopped because it was asked to.
+    /// Stopped on request.
     Stopped = 0,
-    /// Something else went wrong; starting again may help.
+    /// Any other failure. A restart may help.
     Failed = 1,
-    /// The configuration or the command line is wrong.
+    /// The configuration or the command line is invalid.
     Config = 2,
-    /// The data directory is in use, another node's, or a newer program's.
+    /// The data directory is in use, belongs to another node, or was written by a newer release.
     Directory = 3,
-    /// What is on disk is not what was written there.
+    /// Data on disk is corrupt.
     Corrupt = 4,
     /// The disk failed to write or sync.
     Disk = 5,
@@ -30,17 +30,17 @@ impl From<Exit> for ExitCode {
     }
 }
 
-/// Why the node stopped other than by being asked.
+/// The reason for an unrequested stop.
 #[derive(Debug)]
 pub struct Failure {
     /// The process's exit code.
     pub exit: Exit,
-    /// What happened, for people: names the file, and says what to do where that is known.
+    /// The message for the operator. It names the file and the remedy, if known.
     pub message: String,
 }
 
 impl Failure {
-    /// A failure.
+    /// Creates a failure.
     pub fn new(exit: Exit, message: impl Into<String>) -> Self {
         Self {
             exit,

@@ -45,7 +45,7 @@ impl NodeFacts for Facts {
             detail,
         };
         alarms.extend(health.corrupt().map(|detail| named(AlarmKind::Corrupt, detail)));
-        // Only the leader compares; what it found is of no meaning once it does not lead.
+        // Only the leader compares digests, so the result is ignored once this node no longer leads.
         let divided = health.divided().filter(|_| self.handle.status().is_leader());
         alarms.extend(divided.map(|detail| named(AlarmKind::Corrupt, format!("mutations are refused: {detail}"))));
         alarms.extend(self.no_space().map(|(measured, limit)| {

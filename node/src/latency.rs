@@ -1,7 +1,7 @@
-//! Settings that are too short for the distance between the nodes.
+//! Warns about timeouts that are too short for the round trip between the nodes.
 //!
-//! Consensus extends its time-outs by the round trips that it measures, so the defaults carry any usual distance. A value that
-//! an operator has set is a lower bound in the same way. It is reported, since consensus then waits longer than it says.
+//! Raft extends its timeouts by the measured round trip, so the defaults suit any usual distance. A configured value is
+//! also only a lower bound. It gets a warning if Raft waits longer than configured.
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use raft::timing::{ROUND_TRIP_MAX, connect_timeout_for, election_timeout_for, re
 
 use crate::config::sections::Raft;
 
-/// Between two looks at the round trips.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
+/// Interval between checks of the round trip.
+const CHECK_EVERY: Duration = Duration::from_secs(10);
 
-/// Names each setting that is too short for a round trip between the nodes, and a value that would do.
+/// Returns a warning for each setting that is too short for the round trip, with a sufficient value.
 pub(crate) fn too_short(raft: &Raft, round_trip: Option<Duration>) -> Vec<String> {
     let Some(round_trip) = round_trip else {
         return Vec::new();
@@ -59,11 +59,11 @@ pub(crate) fn too_short(raft: &Raft, round_trip: Option<Duration>) -> Vec<String
     warnings
 }
 
-/// Logs what [`too_short`] says, whenever it names other settings, until the task is ended.
+/// Logs the warnings of [`too_short`] whenever their number changes, until the task is aborted.
 pub(crate) async fn warn(raft: Raft, handle: Handle) {
     let mut logged = 0;
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(CHECK_EVERY).await;
         let warnings = too_short(&raft, handle.status().round_trip);
         if warnings.len() != logged {
             logged = warnings.len();
@@ -78,31 +78,31 @@ pub(crate) async fn warn(raft: Raft, handle: Handle) {
 mod tests {
     use super::*;
 
-    fn said(raft: &Raft, round_trip_ms: u64) -> Vec<String> {
+    fn warnings(raft: &Raft, round_trip_ms: u64) -> Vec<String> {
         too_short(raft, Some(Duration::from_millis(round_trip_ms)))
     }
 
     #[test]
     fn defaults_are_never_too_short() {
-        assert_eq!(said(&Raft::default(), 900), Vec::<String>::new());
+        assert_eq!(warnings(&Raft::default(), 900), Vec::<String>::new());
     }
 
     #[test]
-    fn a_value_that_is_too_short_is_named_with_one_that_would_do() {
+    fn too_short_timeout_warns_with_sufficient_value() {
         let raft = Raft {
             election_timeout_max_ms: 150,
             request_timeout_ms: 300,
             ..Raft::default()
         };
-        assert_eq!(said(&raft, 20), Vec::<String>::new());
-        let said = said(&raft, 200);
+        assert_eq!(warnings(&raft, 20), Vec::<String>::new());
+        let warnings = warnings(&raft, 200);
         assert!(
-            said[0].contains("raft.election_timeout_max_ms = 150") && said[0].contains("set 600"),
-            "{said:?}"
+            warnings[0].contains("raft.election_timeout_max_ms = 150") && warnings[0].contains("set 600"),
+            "{warnings:?}"
         );
         assert!(
-            said[1].contains("raft.request_timeout_ms = 300") && said[1].contains("set 1000"),
-            "{said:?}"
+            warnings[1].contains("raft.request_timeout_ms = 300") && warnings[1].contains("set 1000"),
+            "{warnings:?}"
         );
         let suits = Raft {
             election_timeout_max_ms: 600,
@@ -110,10 +110,10 @@ mod tests {
             connect_timeout_ms: 500,
             ..raft
         };
-        let said = self::said(&suits, 200);
+        let warnings = self::warnings(&suits, 200);
         assert!(
-            said.len() == 1 && said[0].contains("raft.connect_timeout_ms = 500") && said[0].contains("set 600"),
-            "{said:?}"
+            warnings.len() == 1 && warnings[0].contains("raft.connect_timeout_ms = 500") && warnings[0].contains("set 600"),
+            "{warnings:?}"
         );
     }
 }

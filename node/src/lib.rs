@@ -1,12 +1,11 @@
-//! A node of a cluster: what `meshkit-node` does, as a library.
+//! The library behind `meshkit-node`.
 //!
-//! Owns: configuration, certificates and tokens, the data directory, TLS, the order in which a
-//! node is started and stopped, the transport between regions, the witness's process, and the development mesh. Puts
-//! together consensus (`raft`), the leader's loops (`controllers`), `replication` and the API (`api-server`).
+//! This crate owns configuration, certificates and tokens, the data directory, TLS, and the startup and shutdown order.
+//! It also owns the transport between regions, the witness's process, and the development mesh. It wires together
+//! consensus (`raft`), the leader's loops (`controllers`), `replication` and the API (`api-server`).
 //!
-//! Does not own: what any of these do. [`run`] takes an [`Env`], which stands for the machine;
-//! without the feature `rocksdb` nothing here opens a disk, so that a simulation can run nodes on
-//! its own.
+//! It must not contain the logic of those crates. [`run`] takes an [`Env`], which abstracts the machine. Without the
+//! feature `rocksdb`, nothing here opens a disk, so a simulation can run nodes on simulated disks.
 //!
 //! Start reading at [`run`].
 

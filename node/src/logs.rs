@@ -1,5 +1,5 @@
-//! Log lines: text or JSON on standard error, with a level that can be changed while running, for a while or for good.
-//! The last of them are kept in memory too, wherever standard error goes.
+//! Logging as text or JSON to standard error. The level can be changed at runtime, temporarily or permanently. The most
+//! recent lines are also kept in memory.
 
 pub mod filter;
 #[cfg(feature = "rocksdb")]

@@ -1,6 +1,6 @@
 //! `telemetry.metrics_listen`: `/metrics` without TLS, on this machine only.
 //!
-//! A dozen lines of HTTP/1.1 on purpose: it answers one question, to one kind of caller.
+//! A minimal HTTP/1.1 implementation is enough, because it serves one path to local scrapers.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,10 +14,10 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::exit::{Exit, Failure};
 
-/// Callers at once; further ones wait.
+/// Maximum concurrent connections. Further ones wait.
 const CALLERS_MAX: usize = 8;
 
-/// A caller gets this long in all.
+/// Timeout for a whole connection.
 const CALL_WITHIN: Duration = Duration::from_secs(10);
 
 const HEAD_BYTES_MAX: usize = 8_192;
@@ -27,39 +27,39 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// Serves the metrics in `registry` until the handle is dropped. Does nothing without an address.
 ///
 /// # Errors
-/// The address cannot be listened on.
+/// The address cannot be bound.
 pub async fn start(address: Option<SocketAddr>, registry: Shared) -> Result<Option<AbortOnDropHandle<()>>, Failure> {
     let Some(address) = address else { return Ok(None) };
     let listener = TcpListener::bind(address).await.map_err(|error| {
         Failure::new(
             Exit::Failed,
-            format!("`telemetry.metrics_listen`: {address} cannot be listened on: {error}"),
+            format!("`telemetry.metrics_listen`: cannot listen on {address}: {error}"),
         )
     })?;
     Ok(Some(AbortOnDropHandle::new(tokio::spawn(serve(listener, registry)))))
 }
 
 async fn serve(listener: TcpListener, registry: Shared) {
-    let places = Arc::new(Semaphore::new(CALLERS_MAX));
-    while let Ok(place) = places.clone().acquire_owned().await {
+    let permits = Arc::new(Semaphore::new(CALLERS_MAX));
+    while let Ok(permit) = permits.clone().acquire_owned().await {
         match listener.accept().await {
             Ok((stream, _)) => {
                 let registry = registry.clone();
                 tokio::spawn(async move {
-                    // Whoever hangs up or dawdles gets nothing; there is nobody to tell.
-                    let _ = tokio::time::timeout(CALL_WITHIN, answer(stream, &registry)).await;
-                    drop(place);
+                    // Errors and timeouts affect only this client, which cannot be notified.
+                    let _ = tokio::time::timeout(CALL_WITHIN, respond(stream, &registry)).await;
+                    drop(permit);
                 });
             }
             Err(error) => {
-                tracing::warn!(%error, "accepting for metrics failed");
+                tracing::warn!(%error, "cannot accept a metrics connection");
                 tokio::time::sleep(PAUSE).await;
             }
         }
     }
 }
 
-async fn answer(mut stream: TcpStream, registry: &Shared) -> std::io::Result<()> {
+async fn respond(mut stream: TcpStream, registry: &Shared) -> std::io::Result<()> {
     let mut head = Vec::new();
     while !head.windows(4).any(|end| end == b"\r\n\r\n") {
         if head.len() >= HEAD_BYTES_MAX || stream.read_buf(&mut head).await? == 0 {

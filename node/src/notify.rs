@@ -1,8 +1,8 @@
-//! What the service manager is told: that the node is ready, how it is, that it still moves, and that it stops.
+//! Notifies the service manager of readiness, status, liveness and shutdown.
 //!
 //! The protocol is systemd's (sd_notify(3)): datagrams of `KEY=value` lines to the socket that `NOTIFY_SOCKET` names.
-//! `WATCHDOG=1` is only sent after the apply loop has done something: a process whose timer runs while its state does
-//! not move is not alive, and is better started again.
+//! `WATCHDOG=1` is sent only after the apply loop has made progress. A process whose timers run while its apply loop is
+//! stuck should be restarted.
 
 use std::ffi::OsStr;
 use std::io;
@@ -16,42 +16,42 @@ use std::time::Duration;
 use raft::{Handle, Status};
 use tokio_util::task::AbortOnDropHandle;
 
-/// While the node waits for its cluster, the manager is asked this often …
-const WAITING_SAID_EVERY: Duration = Duration::from_secs(5);
+/// Interval between requests to extend the start timeout, while the node waits for its cluster.
+const EXTEND_EVERY: Duration = Duration::from_secs(5);
 
-/// … for this much patience more.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// The extension of the start timeout in each request.
+const EXTEND_BY: Duration = Duration::from_secs(30);
 
 /// A changed status line is sent at most this often.
 const STATUS_EVERY: Duration = Duration::from_secs(1);
 
-/// The service manager's end.
+/// The connection to the service manager.
 #[derive(Clone, Debug)]
 pub struct Manager {
     socket: Arc<UnixDatagram>,
     address: SocketAddr,
-    /// How often it wants a sign of life, if at all: a third of the time after which it gives up on us.
+    /// Interval between watchdog notifications, if the watchdog is on: a third of its timeout.
     beat_every: Option<Duration>,
 }
 
 impl Manager {
-    /// The manager that started this process, if one did that wants to be told.
+    /// Returns the manager that started this process, if it expects notifications.
     ///
     /// # Errors
-    /// It names a socket that cannot be used.
+    /// `NOTIFY_SOCKET` names an unusable socket.
     pub fn of_this_process() -> io::Result<Option<Self>> {
         let variable = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty());
         let Some(path) = variable("NOTIFY_SOCKET") else {
             return Ok(None);
         };
         let number = |name: &str| variable(name)?.to_str()?.parse::<u64>().ok();
-        // Of a watchdog for another process nothing is expected of us.
+        // Ignore a watchdog that is meant for another process.
         let ours = number("WATCHDOG_PID").is_none_or(|pid| pid == u64::from(std::process::id()));
         let watchdog = number("WATCHDOG_USEC").filter(|us| *us > 0 && ours);
         Self::at(&path, watchdog.map(Duration::from_micros)).map(Some)
     }
 
-    /// A manager at `path` (`@` stands for the abstract namespace) that gives up on us after `watchdog` of silence.
+    /// Returns a manager at `path` (a leading `@` means the abstract namespace), with the watchdog timeout `watchdog`.
     ///
     /// # Errors
     /// As [`Manager::of_this_process`].
@@ -61,7 +61,7 @@ impl Manager {
             None => SocketAddr::from_pathname(path)?,
         };
         let socket = UnixDatagram::unbound()?;
-        // A manager that does not read must not hold the node up.
+        // A manager that does not read must not block the node.
         socket.set_nonblocking(true)?;
         Ok(Self {
             socket: Arc::new(socket),
@@ -72,22 +72,22 @@ impl Manager {
 
     fn send(&self, state: &str) {
         if let Err(error) = self.socket.send_to_addr(state.as_bytes(), &self.address) {
-            tracing::debug!(%error, state, "the service manager was not told");
+            tracing::debug!(%error, state, "cannot notify the service manager");
         }
     }
 
-    /// The node stops, for this reason.
+    /// Reports that the node is stopping, with the reason.
     pub fn stopping(&self, why: &str) {
         self.send(&format!("STOPPING=1\nSTATUS={}", one_line(why)));
     }
 
-    /// Tells the manager of a node until dropped.
+    /// Reports the node's state to the manager until the returned handle is dropped.
     pub fn follow(&self, handle: Handle) -> AbortOnDropHandle<()> {
         let manager = self.clone();
-        AbortOnDropHandle::new(tokio::spawn(async move { manager.tell(handle).await }))
+        AbortOnDropHandle::new(tokio::spawn(async move { manager.report(handle).await }))
     }
 
-    async fn tell(&self, handle: Handle) {
+    async fn report(&self, handle: Handle) {
         let mut status = handle.watch_status();
         let mut last = loop {
             let (ready, line) = {
@@ -98,10 +98,10 @@ impl Manager {
                 self.send(&format!("READY=1\nSTATUS={line}"));
                 break line;
             }
-            // Until its cluster is there a node is not ready, and not stuck either.
-            self.send(&format!("EXTEND_TIMEOUT_USEC={}\nSTATUS={line}", PATIENCE.as_micros()));
+            // A node that waits for its cluster is not ready, but not stuck either.
+            self.send(&format!("EXTEND_TIMEOUT_USEC={}\nSTATUS={line}", EXTEND_BY.as_micros()));
             let ended = async { status.wait_for(Status::is_ready).await.is_err() };
-            if tokio::time::timeout(WAITING_SAID_EVERY, ended).await == Ok(true) {
+            if tokio::time::timeout(EXTEND_EVERY, ended).await == Ok(true) {
                 return;
             }
         };
@@ -124,7 +124,7 @@ impl Manager {
         }
     }
 
-    /// Feeds the watchdog for as long as the apply loop moves.
+    /// Notifies the watchdog as long as the apply loop makes progress.
     async fn beat(&self, handle: &Handle, every: Duration) {
         let mut applied = handle.watch_applied();
         loop {
@@ -132,12 +132,12 @@ impl Manager {
             let mut moves = pin!(async {
                 tokio::select! {
                     turn = handle.turn() => turn.is_ok(),
-                    // It may be long until it is our turn where much is applied before.
+                    // Under a large backlog the probe waits long, so any applied entry also counts as progress.
                     changed = applied.changed() => changed.is_ok(),
                 }
             });
             let mut waited = Duration::ZERO;
-            // The deadline of this wait is the watchdog itself, which ends the process.
+            // This wait has no deadline of its own: the watchdog ends the process.
             let moved = loop {
                 match tokio::time::timeout(every, &mut moves).await {
                     Ok(moved) => break moved,
@@ -145,13 +145,13 @@ impl Manager {
                         waited += every;
                         tracing::error!(
                             for_ms = u64::try_from(waited.as_millis()).unwrap_or(u64::MAX),
-                            "the apply loop does not move; the watchdog is not fed"
+                            "apply loop stalled; withholding watchdog notifications"
                         );
                     }
                 }
             };
             if !moved {
-                // The node stops, and says so elsewhere.
+                // The node is stopping, which is reported elsewhere.
                 return;
             }
             self.send("WATCHDOG=1");
@@ -160,7 +160,7 @@ impl Manager {
     }
 }
 
-/// One line for `systemctl status`.
+/// Returns the status line for `systemctl status`.
 fn describe(status: &Status) -> String {
     if let Some(fatal) = &status.fatal {
         return one_line(&format!("stops: {fatal}"));

@@ -1,11 +1,11 @@
-//! Carries heartbeats from the API to the loop of the leader that listens to them.
+//! Passes heartbeats from the API to the leader's presence loop.
 
 use api_server::ports::{self, Beat};
 use controllers::Hearing;
 use statemachine::presence::{Heard, Known, MassSilence, Report};
 use statemachine::{MeshState, PeerId, load::Loads};
 
-/// What this node hears of peers, for the API.
+/// The API's port to this node's view of peer heartbeats.
 pub struct Presence(pub Hearing);
 
 impl ports::Presence for Presence {

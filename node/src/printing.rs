@@ -1,8 +1,8 @@
 //! Output of commands for people.
 //!
-//! These macros take the place of those of the standard library, which panic if the program that reads has ended, as with
-//! `| head -1`. A command finishes its work even if its output is not read. Clippy's `print_stdout` and `print_stderr`
-//! refuse the standard macros.
+//! These macros replace those of the standard library, which panic if the reader has exited, as with `| head -1`. A
+//! command finishes its work even if its output is not read. Clippy's `print_stdout` and `print_stderr` reject the
+//! standard macros.
 
 /// Prints a line on standard output.
 macro_rules! println {

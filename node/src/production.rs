@@ -1,4 +1,4 @@
-//! The machine a node really runs on: files, sockets, TLS, signals and the system's clock.
+//! Runs a node on a real machine: files, sockets, TLS, signals and the system clock.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -26,13 +26,13 @@ use crate::logs::Levels;
 use crate::report::Reporter;
 use crate::run::Node;
 use crate::stores::Stores;
-use crate::tls::{Certificates, Door, QuicDoor, TlsDial, TlsListen};
+use crate::tls::{Certificates, ListenerKind, QuicListener, TlsDial, TlsListen};
 use crate::{metrics_listener, notify, reload, signals};
 
-/// Runs the node of `config`, which was read from `file`, until it is told to stop.
+/// Runs the node of `config`, which was read from `file`, until SIGTERM or SIGINT.
 ///
 /// # Errors
-/// Why it could not start, or had to stop.
+/// The node cannot start, or stops after a fatal error.
 pub async fn run(
     file: &Path,
     config: Config,
@@ -43,8 +43,8 @@ pub async fn run(
     let mut stop = signals::Stop::listen()?;
     let signal = signals::Reload::listen()?;
 
-    // What is wrong with files is said before anything is changed.
-    let watched = reload::Watched::of(&config);
+    // Validate all input files before changing anything.
+    let watched = reload::WatchedFiles::of(&config);
     let certificates = load_certificates(&config)?;
     let attestation = load_attestation(&config)?;
     let auth = Arc::new(authenticator(&config)?);
@@ -57,9 +57,9 @@ pub async fn run(
     disk::before_opening(&*disk, &config.disk_marks());
     let stores = Stores::open(&config, &directory).await?;
     let memory = stores.memory();
-    let api = listen(&config, Door::Api, &certificates).await?;
+    let api = listen(&config, ListenerKind::Api, &certificates).await?;
     let quic = listen_quic(&config, &api, &certificates)?;
-    let raft = listen(&config, Door::Raft, &certificates).await?;
+    let raft = listen(&config, ListenerKind::Raft, &certificates).await?;
     let (alarming, ending, trusting) = (certificates.clone(), certificates.clone(), certificates.clone());
     let statement = attestation.clone();
     let connect_timeout = Duration::from_millis(config.raft.connect_timeout_ms);
@@ -67,7 +67,7 @@ pub async fn run(
     let mut rng = StdRng::from_os_rng();
     let life = rng.next_u64();
     let manager = notify::Manager::of_this_process()
-        .map_err(|error| Failure::new(Exit::Failed, format!("NOTIFY_SOCKET cannot be used: {error}")))?;
+        .map_err(|error| Failure::new(Exit::Failed, format!("cannot use NOTIFY_SOCKET: {error}")))?;
     let reporter = Reporter {
         config: config.clone(),
         certificates: certificates.clone(),
@@ -111,12 +111,12 @@ pub async fn run(
     };
     let node = tokio::select! {
         node = Node::start(config.clone(), env) => node?,
-        () = stop.asked() => return Ok(()),
+        () = stop.received() => return Ok(()),
     };
     let metrics = metrics_listener::start(config.telemetry.metrics_listen, node.registry().clone()).await?;
     certificates.register(&mut node.registry().lock());
     memory.register(&mut node.registry().lock());
-    let told = manager.as_ref().map(|manager| manager.follow(node.handle().clone()));
+    let notifier = manager.as_ref().map(|manager| manager.follow(node.handle().clone()));
     let reloader = reload::Reloader {
         file: file.to_owned(),
         started: config.clone(),
@@ -129,33 +129,33 @@ pub async fn run(
         watched,
     };
     let reloading = tokio::spawn(reloader.run(signal));
-    let mut not_taken_in = None;
+    let mut join_failure = None;
     let failed = tokio::select! {
-        () = stop.asked() => None,
+        () = stop.received() => None,
         fatal = node.handle().fatal() => Some(fatal),
-        failure = join::refused(joining, node.handle()) => {
-            not_taken_in = Some(failure);
+        failure = join::until_failure(joining, node.handle()) => {
+            join_failure = Some(failure);
             None
         }
     };
     reloading.abort();
-    drop((metrics, told));
+    drop((metrics, notifier));
     if let Some(manager) = &manager {
         manager.stopping(failed.as_ref().map_or("asked to", |fatal| &fatal.detail));
     }
     match failed {
         None => {
             node.stop().await;
-            not_taken_in.map_or(Ok(()), Err)
+            join_failure.map_or(Ok(()), Err)
         }
         Some(fatal) => Err(node.fail(fatal).await),
     }
 }
 
-/// Checks what a configuration names, without running anything (`--check-config`).
+/// Checks the files that a configuration names, without starting the node (`--check-config`).
 ///
 /// # Errors
-/// As a start would have them.
+/// Returns the errors that a start would report for these files.
 pub fn check_files(config: &Config) -> Result<(), Failure> {
     config.own_addresses().map_err(|why| Failure::new(Exit::Config, why))?;
     load_certificates(config)?;
@@ -180,7 +180,7 @@ fn authenticator(config: &Config) -> Result<Authenticator, Failure> {
     Authenticator::new(mesh, cluster, &rules).map_err(|error| wrong(error.to_string()))
 }
 
-/// The files of the audit trail, where they are wanted.
+/// Opens the audit files, unless they are turned off.
 fn open_audit_log(config: &Config) -> Result<Option<audit_log::Log>, Failure> {
     let (directory, files_max) = config.audit_files();
     if files_max == 0 {
@@ -193,22 +193,22 @@ fn open_audit_log(config: &Config) -> Result<Option<audit_log::Log>, Failure> {
     })
 }
 
-async fn listen(config: &Config, door: Door, certificates: &Arc<Certificates>) -> Result<TlsListen, Failure> {
-    let (address, key) = match door {
-        Door::Api => (config.api.listen, "api.listen"),
-        Door::Raft => (config.raft.listen, "raft.listen"),
+async fn listen(config: &Config, kind: ListenerKind, certificates: &Arc<Certificates>) -> Result<TlsListen, Failure> {
+    let (address, key) = match kind {
+        ListenerKind::Api => (config.api.listen, "api.listen"),
+        ListenerKind::Raft => (config.raft.listen, "raft.listen"),
     };
-    TlsListen::bind(address, door, certificates.clone(), &config.tls)
+    TlsListen::bind(address, kind, certificates.clone(), &config.tls)
         .await
         .map_err(|error| {
             Failure::new(
                 Exit::Failed,
-                format!("`{key}`: {address} cannot be listened on: {error}"),
+                format!("`{key}`: cannot listen on {address}: {error}"),
             )
         })
 }
 
-/// The QUIC listener beside the API's own, where it is wanted.
+/// Binds the QUIC listener to the API's address, if HTTP/3 is on.
 fn listen_quic(
     config: &Config,
     api: &TlsListen,
@@ -220,12 +220,12 @@ fn listen_quic(
     let address = api
         .local_addr()
         .map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
-    match QuicDoor::bind(address, certificates.clone(), config) {
-        Ok(door) => Ok(Some(Box::new(door))),
+    match QuicListener::bind(address, certificates.clone(), config) {
+        Ok(listener) => Ok(Some(Box::new(listener))),
         Err(error) => Err(Failure::new(
             Exit::Failed,
             format!(
-                "`api.listen`: {address} cannot be listened on over UDP: {error}. HTTP/3 needs it; to do without, set \
+                "`api.listen`: cannot listen on {address} over UDP: {error}. To run without HTTP/3, set \
                  `api.http3 = false`"
             ),
         )),

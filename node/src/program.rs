@@ -1,4 +1,4 @@
-//! What each use of the program does, and how it ends.
+//! Dispatches the command line, and maps the result to an exit code.
 
 use std::future::Future;
 use std::io::ErrorKind;
@@ -19,7 +19,7 @@ use crate::printing::{eprintln, println};
 use crate::traces::Traces;
 use crate::{certs, dev, logs, production, recover, restore, tls, witness};
 
-/// Does what the command line says. Everything that goes wrong is printed here, and nowhere else.
+/// Runs the command line. This is the only place that prints a failure.
 pub fn run(args: Args) -> Exit {
     run_with(args, Scorers::default())
 }
@@ -46,25 +46,25 @@ fn dispatch(args: Args, scorers: Scorers) -> Result<Exit, Failure> {
         (None, None) => {
             return Err(Failure::new(
                 Exit::Config,
-                "nothing to do: --config FILE runs a node, `dev` a whole mesh; see --help",
+                "no command given: use --config FILE to run a node, or `dev` to run a whole mesh; see --help",
             ));
         }
         (Some(Command::Init { config }), _) => init(&config)?,
         (Some(Command::Join { config, token_file }), _) => return node(&config, Some(&token_file), scorers),
         (Some(Command::Restore(options)), _) => {
             let config = founder(&options.config)?;
-            write_for_ourselves();
+            restrict_umask();
             restore::run(&options, &config)?;
         }
         (Some(Command::Recover(options)), _) => {
             let config = load(&options.config)?;
-            // Opening the stores cuts off an end that a power cut has torn, and logs it.
+            // Opening the stores truncates a tail that a power cut has torn, and logs that.
             let _levels = logs::start(&config.log, None).map_err(|why| Failure::new(Exit::Failed, why))?;
-            write_for_ourselves();
+            restrict_umask();
             recover::run(&options, &config)?;
         }
         (Some(Command::Config(ConfigCommand::PrintDefault)), _) => {
-            // As with `| head`: the reader has seen enough.
+            // Ignore a reader that exits early, as with `| head`.
             if let Err(error) = standard::write(print::defaults().as_bytes())
                 && error.kind() != ErrorKind::BrokenPipe
             {
@@ -83,9 +83,9 @@ fn dispatch(args: Args, scorers: Scorers) -> Result<Exit, Failure> {
             }
         }
         (Some(Command::Witness(options)), _) => on_this_thread(witness::command::run(&options))?,
-        // Children ask to die with the thread that made them: this one.
+        // The children die with the thread that spawned them, so stay on this thread.
         (Some(Command::Dev(options)), _) => {
-            write_for_ourselves();
+            restrict_umask();
             on_this_thread(dev::run(&options))?;
         }
     }
@@ -109,14 +109,14 @@ fn load(file: &Path) -> Result<Config, Failure> {
     Ok(config)
 }
 
-/// `--check-config`: the configuration, and that the files it names can be used.
+/// `--check-config`: checks the configuration and the files that it names.
 fn check(file: &Path) -> Result<(), Failure> {
     let config = load(file)?;
     // Reading the files logs the same warnings as a start does.
     let _levels = logs::start(&config.log, None).map_err(|why| Failure::new(Exit::Failed, why))?;
     production::check_files(&config)?;
     println!(
-        "{}: good, for node {} of cluster {} of mesh {}",
+        "{}: valid for node {} of cluster {} of mesh {}",
         file.display(),
         config.node.id,
         config.mesh.cluster,
@@ -125,14 +125,14 @@ fn check(file: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The configuration of a node that founds a cluster, with itself in it.
+/// Loads the configuration of a node that founds a cluster. It must list the node as a member.
 fn founder(file: &Path) -> Result<Config, Failure> {
     let config = load(file)?;
     if !config.mesh.members.0.iter().any(|member| member.id == config.node.id) {
         return Err(Failure::new(
             Exit::Config,
             format!(
-                "{}: node {} is not among `mesh.members`: the founder has to be one of them",
+                "{}: node {} is not among `mesh.members`: the first node must be listed there",
                 file.display(),
                 config.node.id
             ),
@@ -141,10 +141,10 @@ fn founder(file: &Path) -> Result<Config, Failure> {
     Ok(config)
 }
 
-/// `init`: the data directory of the node that founds a mesh.
+/// `init`: creates the data directory of the node that founds a mesh.
 fn init(file: &Path) -> Result<(), Failure> {
     let config = founder(file)?;
-    write_for_ourselves();
+    restrict_umask();
     let directory = DataDirectory::init(&config)?;
     let others = config.mesh.members.0.len() - 1;
     let (path, mesh, cluster) = (directory.path().display(), &config.mesh.id, &config.mesh.cluster);
@@ -163,23 +163,22 @@ fn init(file: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-/// What this process writes from now on is for its own user alone, whatever directory it is in: RocksDB makes its files
-/// as the process would, and knows of no better.
-fn write_for_ourselves() {
+/// Makes all files created from now on private to this user. RocksDB has no option for file modes and uses the umask.
+fn restrict_umask() {
     umask(Mode::RWXG | Mode::RWXO);
 }
 
-/// `--config` and `join`: the node itself. Once it logs, its end is logged too, and not printed beside.
+/// `--config` and `join`: runs the node. Once logging has started, a failure is logged instead of printed.
 fn node(file: &Path, token: Option<&Path>, scorers: Scorers) -> Result<Exit, Failure> {
     let config = load(file)?;
     let joining = token.map(|token| Joining::read(&config, token)).transpose()?;
-    write_for_ourselves();
+    restrict_umask();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .thread_name("meshkit")
         .on_thread_park(logs::flush)
         .build()
-        .map_err(|error| Failure::new(Exit::Failed, format!("the runtime cannot be started: {error}")))?;
+        .map_err(|error| Failure::new(Exit::Failed, format!("cannot start the runtime: {error}")))?;
     let entered = runtime.enter();
     let traces = Traces::start(&config).map_err(|why| Failure::new(Exit::Config, why))?;
     let levels = logs::start(&config.log, traces.as_ref()).map_err(|why| Failure::new(Exit::Failed, why))?;
@@ -188,9 +187,9 @@ fn node(file: &Path, token: Option<&Path>, scorers: Scorers) -> Result<Exit, Fai
     if let Some(traces) = traces {
         traces.stop();
     }
-    // Whatever still runs has had its time. Work on a disk is waited for nevertheless: RocksDB aborts the process when its
-    // own end comes while a thread is still in it, and the exit code with it.
-    runtime.shutdown_timeout(DISKS_REST_WITHIN);
+    // Remaining tasks have had their time, but disk work must finish. RocksDB aborts the process if a thread is still
+    // inside it at exit, which would lose the exit code.
+    runtime.shutdown_timeout(DISK_WORK_TIMEOUT);
     logs::flush();
     Ok(match ended {
         Ok(()) => Exit::Stopped,
@@ -201,26 +200,26 @@ fn node(file: &Path, token: Option<&Path>, scorers: Scorers) -> Result<Exit, Fai
     })
 }
 
-/// How long work on disks may go on when all else has ended.
-const DISKS_REST_WITHIN: Duration = Duration::from_secs(5);
+/// Time that disk work gets to finish after everything else has stopped.
+const DISK_WORK_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn on_this_thread(work: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|error| Failure::new(Exit::Failed, format!("the runtime cannot be started: {error}")))?
+        .map_err(|error| Failure::new(Exit::Failed, format!("cannot start the runtime: {error}")))?
         .block_on(work)
 }
 
-/// Has the kernel kill this process when its parent ends, however that happens.
+/// Asks the kernel to kill this process when its parent exits for any reason.
 fn die_with(parent: i32) -> Result<(), Failure> {
     set_parent_process_death_signal(Some(Signal::KILL))
         .map_err(|error| Failure::new(Exit::Failed, format!("--die-with-parent: {error}")))?;
-    // It may have ended before we asked.
+    // The parent may have exited before the call above.
     if getppid() != Pid::from_raw(parent) {
         return Err(Failure::new(
             Exit::Failed,
-            format!("--die-with-parent: our parent is not process {parent}"),
+            format!("--die-with-parent: the parent is not process {parent}"),
         ));
     }
     Ok(())

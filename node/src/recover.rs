@@ -1,4 +1,4 @@
-//! `meshkit-node recover`: one node goes on after a majority of its cluster was lost for good.
+//! `meshkit-node recover`: continues with one node after the permanent loss of quorum.
 
 use std::net::{TcpStream, ToSocketAddrs as _};
 use std::path::PathBuf;
@@ -16,22 +16,22 @@ use crate::exit::{Exit, Failure};
 use crate::printing::println;
 use crate::restore::{disk, engine, local_origin, new_timeline, print_fenced, wall_ms};
 
-/// How long another node may take to answer when it is asked whether it is there.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
+/// Timeout for probing another node's Raft port.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// `meshkit-node recover`
 #[derive(Debug, Args)]
 pub struct Options {
-    /// The configuration file of the node that is to go on. It must not run.
+    /// The configuration file of the surviving node, which must be stopped.
     #[arg(long, value_name = "FILE", value_parser = crate::args::input_file())]
     pub config: PathBuf,
-    /// Make this node the only member of its cluster. There is no other way to recover.
+    /// Make this node the only member of its cluster. This is the only recovery mode.
     #[arg(long, required = true)]
     force_single: bool,
-    /// The cluster's name, again: do it.
+    /// Confirm the recovery by repeating the cluster's name.
     #[arg(long, value_name = "CLUSTER")]
     confirm: Option<String>,
-    /// Why, for the audit trail.
+    /// Reason, for the audit trail.
     #[arg(long, default_value = "a majority of the nodes was lost")]
     reason: String,
     /// Change ticket, for the audit trail.
@@ -39,16 +39,16 @@ pub struct Options {
     ticket: String,
 }
 
-/// Does it.
+/// Runs the recovery, or only describes it if `--confirm` is absent.
 ///
 /// # Errors
-/// Exit 2 where it may not be done, 3 where the directory is in use or another's, 4 where it is damaged.
+/// Exit 2 if recovery is not allowed, 3 if the directory is in use or belongs to another node, 4 if it is damaged.
 pub fn run(options: &Options, config: &Config) -> Result<(), Failure> {
     if let Some(confirm) = &options.confirm
         && *confirm != config.mesh.cluster
     {
-        return Err(unfit(format!(
-            "--confirm says {confirm}, the configuration's cluster is {}",
+        return Err(usage_error(format!(
+            "--confirm says {confirm}, but the configured cluster is {}",
             config.mesh.cluster
         )));
     }
@@ -58,11 +58,11 @@ pub fn run(options: &Options, config: &Config) -> Result<(), Failure> {
     let [log, state] = [Store::Log, Store::State].map(|store| engine(&directory.store(store.as_str()), store, config));
     let (log, state) = (log?, state?);
     let standing = Standing::read(&*log, &*state, &own).map_err(disk)?;
-    may_be_done(&standing, &own)?;
+    check_preconditions(&standing, &own)?;
     describe(&standing, &own);
     let Some(_) = &options.confirm else {
-        return Err(unfit(format!(
-            "nothing was changed. When the other nodes are gone for good, repeat this with --confirm {}",
+        return Err(usage_error(format!(
+            "nothing was changed. If the other nodes are permanently lost, repeat this with --confirm {}",
             own.cluster
         )));
     };
@@ -75,8 +75,8 @@ pub fn run(options: &Options, config: &Config) -> Result<(), Failure> {
     println!("Node {} is the only member of cluster {} now.", own.node, own.cluster);
     println!("Start it with: meshkit-node --config {}", options.config.display());
     println!(
-        "The other nodes are on the list of removed ones, and refused. Grow the cluster again with new nodes, under new \
-         numbers and with empty data directories: `mesh members invite`."
+        "The other nodes are removed and will be rejected. Grow the cluster again with new nodes that have new \
+         ids and empty data directories: `mesh members invite`."
     );
     println!("Revocations among the lost writes must be repeated: check `mesh auth revocations`.");
     if standing.has_other_clusters {
@@ -85,12 +85,12 @@ pub fn run(options: &Options, config: &Config) -> Result<(), Failure> {
     Ok(())
 }
 
-fn unfit(why: impl Into<String>) -> Failure {
+fn usage_error(why: impl Into<String>) -> Failure {
     Failure::new(Exit::Config, why)
 }
 
 fn identity(config: &Config) -> Result<Identity, Failure> {
-    let invalid = |error: statemachine::InvalidId| unfit(error.to_string());
+    let invalid = |error: statemachine::InvalidId| usage_error(error.to_string());
     Ok(Identity {
         mesh: MeshId::new(&config.mesh.id).map_err(invalid)?,
         cluster: ClusterId::new(&config.mesh.cluster).map_err(invalid)?,
@@ -98,48 +98,48 @@ fn identity(config: &Config) -> Result<Identity, Failure> {
     })
 }
 
-/// Refuses where there is nothing to recover, or the others are still there.
-fn may_be_done(standing: &Standing, own: &Identity) -> Result<(), Failure> {
+/// Rejects the recovery if there is nothing to recover, or if a majority of the voters is reachable.
+fn check_preconditions(standing: &Standing, own: &Identity) -> Result<(), Failure> {
     if standing.members.is_empty() {
-        return Err(unfit(format!(
+        return Err(usage_error(format!(
             "node {} holds nothing of cluster {} yet: it was being rebuilt, or never joined. Recover on another node",
             own.node, own.cluster
         )));
     }
     if !standing.members.contains_key(&own.node) {
-        return Err(unfit(format!(
-            "node {} is no member of cluster {}: recover on one that is",
+        return Err(usage_error(format!(
+            "node {} is not a member of cluster {}: recover on a member",
             own.node, own.cluster
         )));
     }
     if standing.members.len() == 1 {
-        return Err(unfit(format!(
+        return Err(usage_error(format!(
             "node {} is the only member of cluster {} already: start it",
             own.node, own.cluster
         )));
     }
     let others = standing.voters.iter().filter(|voter| **voter != own.node);
-    let there: Vec<NodeId> = others.copied().filter(|voter| answers(standing, *voter)).collect();
+    let there: Vec<NodeId> = others.copied().filter(|voter| is_reachable(standing, *voter)).collect();
     if there.len() > standing.voters.len() / 2 {
         let there: Vec<String> = there.iter().map(ToString::to_string).collect();
-        return Err(unfit(format!(
-            "nodes {} answer, and are a majority: the cluster has lost nothing. If this node alone is broken, empty its \
-             directory and start it. If they are to be given up, stop them first",
+        return Err(usage_error(format!(
+            "nodes {} respond and are a majority: the cluster has not lost quorum. If only this node is broken, empty its \
+             directory and start it. To abandon the other nodes, stop them first",
             there.join(", ")
         )));
     }
     Ok(())
 }
 
-/// Whether anybody listens where a node should.
-fn answers(standing: &Standing, node: NodeId) -> bool {
+/// Returns true if the node's Raft address accepts a TCP connection.
+fn is_reachable(standing: &Standing, node: NodeId) -> bool {
     let Some(endpoint) = standing.members.get(&node) else {
         return false;
     };
     let addresses = endpoint.raft.to_socket_addrs().into_iter().flatten();
     addresses
         .take(4)
-        .any(|address| TcpStream::connect_timeout(&address, ANSWERS_WITHIN).is_ok())
+        .any(|address| TcpStream::connect_timeout(&address, PROBE_TIMEOUT).is_ok())
 }
 
 fn describe(standing: &Standing, own: &Identity) {
@@ -154,7 +154,7 @@ fn describe(standing: &Standing, own: &Identity) {
         voters.join(", ")
     );
     println!(
-        "Its log ends at entry {}. Up to entry {} it is known to be committed; the state on disk is at revision {}.",
+        "Its log ends at entry {}. Entries up to {} are known to be committed; the state on disk is at revision {}.",
         standing.last, standing.committed, standing.position.revision
     );
     let open = standing.last.saturating_sub(standing.committed);
@@ -164,25 +164,25 @@ fn describe(standing: &Standing, own: &Identity) {
         );
     }
     println!(
-        "LOST is what the other nodes acknowledged after entry {}, if anything: this node never received it.",
+        "LOST: any writes that the other nodes acknowledged after entry {}. This node never received them.",
         standing.last
     );
     if !standing.voters.contains(&own.node) {
-        println!("WARNING: this node does not vote, and nothing was ever acknowledged on the strength of its log.");
+        println!("WARNING: this node is not a voter, so its log never counted towards a quorum.");
     }
     if standing.recovering {
         println!(
-            "WARNING: this node was being rebuilt and had not caught up: it may lack much more. Use another if there is one."
+            "WARNING: this node was being rebuilt and had not caught up: it may lack many more writes. Use another node if possible."
         );
     }
     let effect = match standing.has_other_clusters {
         true => "fences this cluster, because another one may know a longer history",
         false => "begins a new timeline and epoch, so that clients notice lost writes",
     };
-    println!("Recovering {effect}, and removes for good: {}.", others.join(", "));
+    println!("Recovering {effect}, and permanently removes these nodes: {}.", others.join(", "));
     for node in standing.members.keys().filter(|node| **node != own.node) {
-        if answers(standing, *node) {
-            println!("WARNING: something answers where node {node} should be. Stop it before this node is started.");
+        if is_reachable(standing, *node) {
+            println!("WARNING: a process is listening at the address of node {node}. Stop it before starting this node.");
         }
     }
 }

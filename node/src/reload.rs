@@ -1,9 +1,9 @@
-//! Reading certificates, keys and levels again while the node runs: on SIGHUP, and when a file changes.
+//! Reloads certificates, keys and log levels at runtime: on SIGHUP, and when a file changes.
 //!
-//! SIGHUP reads the configuration and everything that it names. In between, the files that it names are looked
-//! at every `tls.reload_interval_ms`; a change counts once two looks in a row find the same, so that a file which is
-//! being written, or the second of two that belong together, gets its time. What cannot be used changes nothing, is
-//! said once, and is tried again when a file changes again.
+//! SIGHUP reloads the configuration and all files that it names. These files are also polled every
+//! `tls.reload_interval_ms`. A change is loaded once two consecutive polls see the same state. This gives a writer time
+//! to finish a file, or both files of a pair. An unusable file changes nothing, is logged once, and is retried after
+//! the next change.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -20,11 +20,11 @@ use crate::logs::Levels;
 use crate::signals;
 use crate::tls::Certificates;
 
-/// What shows that a file is another, or has other content: device, inode, mode, size, and when content and inode were
-/// last changed, in seconds and nanoseconds. `None` where there is no file.
+/// The metadata that detects a changed file: device, inode, mode, size, and mtime and ctime in seconds and nanoseconds.
+/// `None` if the file does not exist.
 type Stamp = Option<(u64, u64, u32, u64, [i64; 4])>;
 
-/// Symbolic links are followed: some deployments replace files by turning a link.
+/// Returns a file's stamp. Follows symbolic links, because some deployments replace files by switching a link.
 fn stamp(file: &Path) -> Stamp {
     let found = std::fs::metadata(file).ok()?;
     let times = [found.mtime(), found.mtime_nsec(), found.ctime(), found.ctime_nsec()];
@@ -35,9 +35,9 @@ fn stamp(file: &Path) -> Stamp {
 #[derive(Clone, Debug, Default)]
 pub struct Group {
     files: Vec<PathBuf>,
-    /// As they were when they were last read, whatever came of it.
+    /// The stamps at the last load, whether or not it succeeded.
     read: Vec<Stamp>,
-    /// As the last look found them, where that was different.
+    /// The stamps at the last poll, if they differed from `read`.
     found: Option<Vec<Stamp>>,
 }
 
@@ -51,7 +51,7 @@ impl Group {
         }
     }
 
-    /// Whether the files have changed since they were read, and have come to rest.
+    /// Returns true if the files have changed since the last load, and are unchanged since the last poll.
     pub fn settled(&mut self) -> bool {
         let now: Vec<_> = self.files.iter().map(|file| stamp(file)).collect();
         if now == self.read {
@@ -59,7 +59,7 @@ impl Group {
             return false;
         }
         if self.found.as_ref() == Some(&now) {
-            // Before they are read: what changes from here on is found by the next look.
+            // Record the stamps before the files are read, so that the next poll detects any later change.
             self.read = now;
             self.found = None;
             return true;
@@ -80,16 +80,16 @@ pub fn attestation_files(section: &sections::Attestation) -> Vec<PathBuf> {
     files.cloned().collect()
 }
 
-/// The files that are looked at.
+/// The files that are polled for changes.
 #[derive(Clone, Debug, Default)]
-pub struct Watched {
+pub struct WatchedFiles {
     tls: Group,
     auth: Group,
     attestation: Group,
 }
 
-impl Watched {
-    /// The files that `config` names, as they are now. Has to be called before they are read.
+impl WatchedFiles {
+    /// Records the current stamps of the files that `config` names. Call this before reading the files.
     pub fn of(config: &Config) -> Self {
         let auth = &config.auth;
         let auth = auth.jwks_file.iter().chain(&auth.key_files.0).cloned();
@@ -101,14 +101,14 @@ impl Watched {
     }
 }
 
-/// Which of the sections are to be read again.
+/// The sections to reload.
 #[derive(Clone, Copy, Debug)]
-struct Asked {
+struct Sections {
     tls: bool,
     auth: bool,
 }
 
-/// What is read again, and where it goes.
+/// Reloads the configuration into the running components.
 pub struct Reloader {
     /// The configuration file.
     pub file: PathBuf,
@@ -116,32 +116,32 @@ pub struct Reloader {
     pub started: Config,
     /// The configuration in force.
     pub config: Config,
-    /// What the listeners and the dialler use.
+    /// The certificates of the listeners and the dialler.
     pub certificates: Arc<Certificates>,
-    /// Knows the key by which the other nodes know this one.
+    /// Used to look up the key that the cluster has recorded for this node.
     pub handle: Handle,
-    /// Who callers are.
+    /// The client authenticator.
     pub auth: Arc<Authenticator>,
     /// Attestation on the links to other clusters.
     pub attestation: Attestation,
-    /// Levels of the log.
+    /// The log levels.
     pub levels: Levels,
-    /// The files, as they were when they were read.
-    pub watched: Watched,
+    /// The stamps of the files at their last load.
+    pub watched: WatchedFiles,
 }
 
 impl Reloader {
-    /// Reads again whenever there is reason to, until it is dropped.
+    /// Reloads on SIGHUP and on file changes, until the future is dropped.
     pub async fn run(mut self, mut signal: signals::Reload) {
         loop {
             let interval = Duration::from_millis(self.config.tls.reload_interval_ms);
-            let asked = tokio::select! {
-                () = signal.asked() => true,
+            let requested = tokio::select! {
+                () = signal.received() => true,
                 () = tokio::time::sleep(interval) => false,
             };
-            // Reading files blocks, if only for a moment; checking all connections takes its time.
+            // Reading files blocks, and checking all connections can be slow.
             let work = move || {
-                if asked {
+                if requested {
                     self.on_request();
                 } else {
                     self.on_change();
@@ -151,14 +151,14 @@ impl Reloader {
             match tokio::task::spawn_blocking(work).await {
                 Ok(reloader) => self = reloader,
                 Err(error) => {
-                    tracing::error!(%error, "nothing is reloaded any more until the node is started again");
+                    tracing::error!(%error, "reload task failed; restart the node to resume reloading");
                     return;
                 }
             }
         }
     }
 
-    /// SIGHUP: `tls`, `auth`, `attestation` and `log` as the configuration file says now.
+    /// Handles SIGHUP: reloads `tls`, `auth`, `attestation` and `log` from the configuration file.
     fn on_request(&mut self) {
         let file = self.file.display();
         let config = match Config::load(&self.file) {
@@ -169,13 +169,13 @@ impl Reloader {
             }
         };
         warn_of_restart(&config.changes_needing_restart(&self.started));
-        let watched = Watched::of(&config);
+        let watched = WatchedFiles::of(&config);
         let failed_levels = self.levels.reload(&config.log).err();
         if let Some(why) = &failed_levels {
             tracing::error!(section = "log", %why, "this section was not reloaded and stays as it was");
         }
-        let (tls, auth) = self.read(&config, Asked { tls: true, auth: true });
-        // What could not be used is not what counts from now on; its files, as they were, still are.
+        let (tls, auth) = self.read(&config, Sections { tls: true, auth: true });
+        // A section that failed to load keeps its previous settings and watched files.
         if self.read_attestation(&config) {
             (self.config.attestation, self.watched.attestation) = (config.attestation, watched.attestation);
         }
@@ -191,47 +191,48 @@ impl Reloader {
         }
     }
 
-    /// What the configuration in force names, where it has changed.
+    /// Reloads the sections whose files have changed.
     fn on_change(&mut self) {
-        let asked = Asked {
+        let requested = Sections {
             tls: self.watched.tls.settled(),
             auth: self.watched.auth.settled(),
         };
-        let (tls, auth) = self.read(&self.config, asked);
+        let (tls, auth) = self.read(&self.config, requested);
         let attestation = self.watched.attestation.settled() && self.read_attestation(&self.config);
         let sections = [("tls", tls), ("auth", auth), ("attestation", attestation)];
         for (section, _) in sections.into_iter().filter(|(_, reloaded)| *reloaded) {
-            tracing::info!(section, "files have changed and were reloaded");
+            tracing::info!(section, "changed files reloaded");
         }
     }
 
     /// Reads the files of `[attestation]`. Returns true if they could be used.
     fn read_attestation(&self, config: &Config) -> bool {
         let loaded = self.attestation.load(&config.attestation);
-        loaded.map_err(|why| kept("attestation", why)).is_ok()
+        loaded.map_err(|why| warn_not_reloaded("attestation", why)).is_ok()
     }
 
-    /// Returns true if the other nodes let this one in with a key.
+    /// Returns true if the other nodes accept `key` from this node.
     fn is_current(&self, key: MemberKey) -> bool {
         let view = self.handle.view();
         view.state().cluster.admits_key(self.handle.node(), Some(key))
     }
 
-    /// Reads what is asked for, by `config`. Answers what was asked for and could be used.
-    fn read(&self, config: &Config, asked: Asked) -> (bool, bool) {
-        let tls = asked.tls
+    /// Reloads the requested sections from `config`. Returns, for `tls` and `auth`, true if it was requested and
+    /// loaded.
+    fn read(&self, config: &Config, requested: Sections) -> (bool, bool) {
+        let tls = requested.tls
             && match self.certificates.reload(&config.tls, |key| self.is_current(key)) {
                 Ok(withdrawn) => {
                     if withdrawn > 0 {
                         tracing::info!(
                             withdrawn,
-                            "connections are closed: their authority is not trusted any more"
+                            "closing connections whose authority is no longer trusted"
                         );
                     }
                     true
                 }
                 Err(error) => {
-                    kept("tls", error.to_string());
+                    warn_not_reloaded("tls", error.to_string());
                     false
                 }
             };
@@ -239,7 +240,7 @@ impl Reloader {
             let rules = config.authentication()?;
             self.auth.replace(&rules).map_err(|error| error.to_string())
         };
-        let auth = asked.auth && replace().map_err(|why| kept("auth", why)).is_ok();
+        let auth = requested.auth && replace().map_err(|why| warn_not_reloaded("auth", why)).is_ok();
         (tls, auth)
     }
 }
@@ -254,7 +255,7 @@ pub fn warn_of_restart(settings: &[String]) {
     }
 }
 
-fn kept(section: &str, why: String) {
+fn warn_not_reloaded(section: &str, why: String) {
     tracing::warn!(section, %why, "this section was not reloaded and stays as it was");
 }
 
@@ -264,7 +265,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_counts_once_it_has_come_to_rest() {
+    fn change_is_reported_after_two_equal_polls() {
         let directory = tempfile::tempdir().unwrap();
         let (one, two) = (directory.path().join("one"), directory.path().join("two"));
         std::fs::write(&one, "1").unwrap();
@@ -277,7 +278,7 @@ mod tests {
         assert!(!group.settled());
         assert!(group.settled());
         assert!(!group.settled());
-        // One that was not there, one that goes, and one that is replaced by another of the same size and time.
+        // Changes include a new file, a deleted file, and a replacement with the same size and mtime.
         std::fs::write(&two, "2").unwrap();
         assert!(!group.settled() && group.settled());
         std::fs::remove_file(&two).unwrap();

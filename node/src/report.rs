@@ -1,5 +1,6 @@
-//! What this node says of itself to whoever has to find out what is wrong with it: configuration, disk, certificates,
-//! and the last log lines. Never a key or a token: key files are not opened, and the configuration has only paths.
+//! The node's diagnostic report: configuration, disk, certificates and recent log lines.
+//!
+//! The report never contains a key or a token. Key files are not opened, and the configuration has only their paths.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -23,21 +24,21 @@ const CONFIG_BYTES_MAX: usize = 64 << 10;
 const DISK_BYTES_MAX: usize = 64 << 10;
 const CERTIFICATES_BYTES_MAX: usize = 256 << 10;
 const PROCESS_BYTES_MAX: usize = 16 << 10;
-/// As much as is kept.
+/// The size of the in-memory log buffer.
 const LOG_BYTES_MAX: usize = 1 << 20;
 
-/// Files of a store that are counted; what is beyond is said to be.
+/// Maximum number of files that are counted. The report marks a larger directory as partly unread.
 const FILES_MAX: usize = 100_000;
-/// Certificates of one file that are described.
+/// Maximum number of certificates described per file.
 const CERTIFICATES_MAX: usize = 64;
 
-/// Puts the report together.
+/// Builds the report.
 pub struct Reporter {
-    /// As it was read at the start. What SIGHUP has changed since is what the files say now.
+    /// The configuration at startup, without later reloads.
     pub config: Config,
-    /// Those in use.
+    /// The certificates in use.
     pub certificates: Arc<Certificates>,
-    /// Levels and the last lines.
+    /// The log levels and recent lines.
     pub levels: Levels,
     /// When the process started.
     pub started: SystemTime,
@@ -99,7 +100,7 @@ impl Reporter {
             "inUse": in_use.collect::<Vec<_>>(),
             "certFile": certificates_of(&tls.cert_file),
             "caFile": certificates_of(&tls.ca_file),
-            // Only whether it is there, and for whom: what is in it is nobody's to see.
+            // Report only the metadata: the content is secret.
             "keyFile": file(&tls.key_file),
         })
     }
@@ -122,23 +123,23 @@ fn file(path: &Path) -> Value {
     }
 }
 
-/// The certificates in a PEM file as it is now.
+/// Describes the certificates that a PEM file currently holds.
 fn certificates_of(path: &Path) -> Value {
-    let mut told = file(path);
+    let mut report = file(path);
     let found = fs::read(path)
         .map_err(|error| error.to_string())
         .and_then(|file| api_input::pem::certificates(&file).map_err(|problem| problem.to_string()));
     match found {
         Ok(certificates) => {
             let certificates = certificates.iter().take(CERTIFICATES_MAX);
-            told["certificates"] = certificates.map(|der| certificate_of(der)).collect();
+            report["certificates"] = certificates.map(|der| certificate_of(der)).collect();
         }
         Err(why) => {
-            told["certificates"] = json!([]);
-            told["error"] = why.into();
+            report["certificates"] = json!([]);
+            report["error"] = why.into();
         }
     }
-    told
+    report
 }
 
 fn certificate_of(der: &[u8]) -> Value {
@@ -166,14 +167,14 @@ fn name(name: &GeneralName<'_>) -> String {
         GeneralName::IPAddress([a, b, c, d]) => format!("{a}.{b}.{c}.{d}"),
         GeneralName::IPAddress(bytes) => match <[u8; 16]>::try_from(*bytes) {
             Ok(bytes) => std::net::Ipv6Addr::from(bytes).to_string(),
-            Err(_) => "an address of another length".to_owned(),
+            Err(_) => "invalid IP address".to_owned(),
         },
         GeneralName::DNSName(text) | GeneralName::URI(text) | GeneralName::RFC822Name(text) => (*text).to_owned(),
         other => other.to_string(),
     }
 }
 
-/// What the data directory takes, and how much room its file system has.
+/// Describes the size of the data directory, and the free space of its file system.
 fn disk(directory: &Path) -> Value {
     let mut parts = serde_json::Map::new();
     match fs::read_dir(directory) {
@@ -202,7 +203,7 @@ fn disk(directory: &Path) -> Value {
     })
 }
 
-/// Files and bytes below a path. Links are not followed.
+/// Counts the files and bytes under a path. Does not follow links.
 fn size(path: PathBuf, left: &mut usize) -> Value {
     let (mut files, mut bytes, mut unread) = (0_u64, 0_u64, 0_u64);
     let mut open = vec![path];
@@ -218,7 +219,7 @@ fn size(path: PathBuf, left: &mut usize) -> Value {
                 Err(_) => unread += 1,
             },
             Ok(found) => (files, bytes) = (files + 1, bytes.saturating_add(found.len())),
-            // Gone in the meantime, as files of a store may be, or not for us to see.
+            // The file is unreadable, or the store has deleted it in the meantime.
             Err(_) => unread += 1,
         }
     }
@@ -238,16 +239,16 @@ mod tests {
         fs::write(path.join("log/one"), [0; 100]).unwrap();
         fs::write(path.join("log/deeper/two"), [0; 23]).unwrap();
         fs::write(path.join("LOCK"), "").unwrap();
-        let told = disk(path);
-        assert_eq!(told["parts"]["log"], json!({ "files": 2, "bytes": 123, "unread": 0 }));
-        assert_eq!(told["parts"]["LOCK"], json!({ "files": 1, "bytes": 0, "unread": 0 }));
-        assert!(told["fileSystem"]["freeBytes"].as_u64().unwrap() > 0);
-        let told = disk(&path.join("nowhere"));
-        assert!(told["parts"]["error"].is_string() && told["fileSystem"]["error"].is_string());
+        let report = disk(path);
+        assert_eq!(report["parts"]["log"], json!({ "files": 2, "bytes": 123, "unread": 0 }));
+        assert_eq!(report["parts"]["LOCK"], json!({ "files": 1, "bytes": 0, "unread": 0 }));
+        assert!(report["fileSystem"]["freeBytes"].as_u64().unwrap() > 0);
+        let report = disk(&path.join("nowhere"));
+        assert!(report["parts"]["error"].is_string() && report["fileSystem"]["error"].is_string());
     }
 
     #[test]
-    fn a_key_where_a_certificate_should_be_is_not_told() {
+    fn private_key_in_certificate_file_is_not_reported() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("wrong.crt");
         fs::write(
@@ -255,12 +256,12 @@ mod tests {
             "-----BEGIN PRIVATE KEY-----\nc2VjcmV0\n-----END PRIVATE KEY-----\n",
         )
         .unwrap();
-        let told = certificates_of(&path).to_string();
+        let report = certificates_of(&path).to_string();
         assert!(
-            !told.contains("c2VjcmV0") && told.contains("\"certificates\":[]"),
-            "{told}"
+            !report.contains("c2VjcmV0") && report.contains("\"certificates\":[]"),
+            "{report}"
         );
-        let told = certificates_of(&directory.path().join("none")).to_string();
-        assert!(told.contains("error"), "{told}");
+        let report = certificates_of(&directory.path().join("none")).to_string();
+        assert!(report.contains("error"), "{report}");
     }
 }

@@ -1,4 +1,4 @@
-//! `meshkit-node restore`: a new cluster on what a backup holds.
+//! `meshkit-node restore`: creates a new cluster from a backup.
 
 use std::fs::File;
 use std::io::{IsTerminal as _, Read as _, Write as _};
@@ -18,7 +18,7 @@ use statemachine::{
 };
 
 use crate::config::Config;
-use crate::directory::Filling;
+use crate::directory::RestoreDirectory;
 use crate::exit::{Exit, Failure};
 use crate::printing::{eprintln, println};
 
@@ -28,16 +28,16 @@ const READ_BYTES: usize = 256 * 1024;
 /// `meshkit-node restore`
 #[derive(Debug, Args)]
 pub struct Options {
-    /// The node's configuration file: its cluster has to be one that the mesh never had.
+    /// The node's configuration file. Its cluster name must be one that the mesh has never used.
     #[arg(long, value_name = "FILE", value_parser = crate::args::input_file())]
     pub config: PathBuf,
-    /// The backup, as `mesh backup save` wrote it.
+    /// The backup file, from `mesh backup save`.
     #[arg(long, value_name = "FILE", value_parser = crate::args::input_file())]
     backup: PathBuf,
-    /// The new cluster's name, again: restore.
+    /// Confirm the restore by repeating the new cluster's name.
     #[arg(long, value_name = "CLUSTER")]
     confirm: Option<String>,
-    /// Why, for the audit trail.
+    /// Reason, for the audit trail.
     #[arg(long, default_value = "")]
     reason: String,
     /// Change ticket, for the audit trail.
@@ -45,37 +45,36 @@ pub struct Options {
     ticket: String,
 }
 
-/// Does it.
+/// Runs the restore, or only checks the backup if `--confirm` is absent.
 ///
 /// # Errors
-/// Exit 2 where the backup is not for this configuration, 3 where the directory is not empty, 4 where the backup is
-/// damaged.
+/// Exit 2 if the backup does not match the configuration, 3 if the directory is not empty, 4 if the backup is damaged.
 pub fn run(options: &Options, config: &Config) -> Result<(), Failure> {
     if let Some(confirm) = &options.confirm
         && *confirm != config.mesh.cluster
     {
-        return Err(unfit(format!(
-            "--confirm says {confirm}, the configuration's cluster is {}",
+        return Err(usage_error(format!(
+            "--confirm says {confirm}, but the configured cluster is {}",
             config.mesh.cluster
         )));
     }
     let checked = check(&options.backup)?;
     let origin = local_origin(config, &options.reason, &options.ticket)?;
-    fits(&checked, config)?;
+    check_matches_config(&checked, config)?;
     let is_fenced = checked.state.mesh.is_replicated();
     describe(&checked.contents, config, is_fenced);
-    // The state is built again from the stores; two of them need not be in memory.
+    // The state is rebuilt from the stores, so drop this copy to save memory.
     let contents = checked.contents;
     drop(checked.state);
     if options.confirm.is_none() {
-        return Err(unfit(format!(
+        return Err(usage_error(format!(
             "nothing was changed. To restore, repeat this with --confirm {}",
             config.mesh.cluster
         )));
     }
-    let filling = Filling::begin(config)?;
-    let restored = fill(&filling, options, config, &contents, origin)?;
-    filling.done()?;
+    let directory = RestoreDirectory::begin(config)?;
+    let restored = fill(&directory, options, config, &contents, origin)?;
+    directory.done()?;
     let epoch = restored.state.mesh.epoch();
     if is_fenced {
         println!(
@@ -84,8 +83,8 @@ pub fn run(options: &Options, config: &Config) -> Result<(), Failure> {
         );
     } else {
         println!(
-            "Restored: revision {} on timeline {}, epoch {epoch}, of which revision {} on timeline {} and before are the \
-         backup's.",
+            "Restored: revision {} on timeline {}, epoch {epoch}. History up to revision {} on timeline {} comes from the \
+         backup.",
             restored.to.revision, restored.to.timeline, restored.from.revision, restored.from.timeline
         );
     }
@@ -116,18 +115,18 @@ pub(crate) fn print_fenced(cluster: &str) {
     println!("If all other clusters are lost, add --fencing manual.");
 }
 
-fn unfit(why: impl Into<String>) -> Failure {
+fn usage_error(why: impl Into<String>) -> Failure {
     Failure::new(Exit::Config, why)
 }
 
-/// Who asks: whoever runs this program here. No credential is involved, so that no credential's name is used.
+/// Returns the audit origin for a local command. No credential is involved, so the actor is the local user id.
 pub(crate) fn local_origin(config: &Config, reason: &str, ticket: &str) -> Result<Origin, Failure> {
     for (flag, text, limit) in [
         ("--reason", reason, Origin::REASON_BYTES_MAX),
         ("--ticket", ticket, Origin::TICKET_BYTES_MAX),
     ] {
         if text.len() > limit || text.chars().any(char::is_control) {
-            return Err(unfit(format!(
+            return Err(usage_error(format!(
                 "{flag}: at most {limit} bytes, without control characters"
             )));
         }
@@ -164,9 +163,9 @@ pub(crate) fn disk(error: EngineError) -> Failure {
     error.to_fatal().into()
 }
 
-/// Reads a backup part by part, whole or not at all.
+/// Reads a backup part by part. Fails if any part is damaged or missing.
 fn read(file: &Path, doing: &str, mut take: impl FnMut(Part, u64) -> Result<(), Failure>) -> Result<(), Failure> {
-    let unreadable = |error: std::io::Error| unfit(format!("{}: {error}", file.display()));
+    let unreadable = |error: std::io::Error| usage_error(format!("{}: {error}", file.display()));
     let damaged = |damage: Damage| {
         let (exit, what) = unusable(damage.is_of_another_release);
         let why = format!("{}: the backup {what}: {damage}. Nothing was restored", file.display());
@@ -174,7 +173,7 @@ fn read(file: &Path, doing: &str, mut take: impl FnMut(Part, u64) -> Result<(), 
     };
     let mut source = File::open(file).map_err(unreadable)?;
     let length = source.metadata().map_or(0, |metadata| metadata.len());
-    let mut said = Progress::new(doing, length);
+    let mut progress = Progress::new(doing, length);
     let (mut decoder, mut bytes) = (Decoder::new(), vec![0; READ_BYTES]);
     loop {
         match source.read(&mut bytes) {
@@ -186,12 +185,12 @@ fn read(file: &Path, doing: &str, mut take: impl FnMut(Part, u64) -> Result<(), 
         while let Some(part) = decoder.part().map_err(damaged)? {
             take(part, decoder.checked_bytes())?;
         }
-        said.at(decoder.checked_bytes());
+        progress.at(decoder.checked_bytes());
     }
     decoder.finish().map(drop).map_err(damaged)
 }
 
-/// Tells an honest backup of another release from a damaged one.
+/// Returns the exit code and wording for a backup of another release, or for a damaged one.
 fn unusable(is_of_another_release: bool) -> (Exit, &'static str) {
     match is_of_another_release {
         true => (Exit::Config, "cannot be restored"),
@@ -199,7 +198,7 @@ fn unusable(is_of_another_release: bool) -> (Exit, &'static str) {
     }
 }
 
-/// Checks every byte, the digest and the audit chain, before anything is touched.
+/// Verifies every byte, the digest and the audit chain, before anything is changed.
 fn check(file: &Path) -> Result<Checked, Failure> {
     let wrong = |at: u64, wrong: &Wrong| {
         let (exit, what) = unusable(wrong.is_of_another_release());
@@ -218,23 +217,23 @@ fn check(file: &Path) -> Result<Checked, Failure> {
         }
         Ok(())
     })?;
-    let end = end.ok_or_else(|| unfit("the backup has no end"))?;
+    let end = end.ok_or_else(|| usage_error("the backup is truncated: its end marker is missing"))?;
     check.finish(end).map_err(|found| wrong(last, &found))
 }
 
-/// Whether the backup is one for this configuration.
-fn fits(checked: &Checked, config: &Config) -> Result<(), Failure> {
+/// Checks that the backup matches this configuration.
+fn check_matches_config(checked: &Checked, config: &Config) -> Result<(), Failure> {
     let header = &checked.contents.header;
     if header.mesh.as_str() != config.mesh.id {
-        return Err(unfit(format!(
-            "the backup is of mesh {}, the configuration says mesh {}",
+        return Err(usage_error(format!(
+            "the backup is of mesh {}, but the configuration says mesh {}",
             header.mesh, config.mesh.id
         )));
     }
     let cluster = cluster_id(config)?;
     if checked.state.mesh.cluster(&cluster).is_some() {
-        return Err(unfit(format!(
-            "the mesh has, or had, a cluster {cluster}: what is restored is a new cluster. Choose a name for it, set \
+        return Err(usage_error(format!(
+            "the mesh has, or had, a cluster {cluster}: a restore creates a new cluster. Choose an unused name, set \
              `mesh.cluster`, and issue its nodes' certificates for it"
         )));
     }
@@ -242,14 +241,14 @@ fn fits(checked: &Checked, config: &Config) -> Result<(), Failure> {
 }
 
 fn cluster_id(config: &Config) -> Result<ClusterId, Failure> {
-    ClusterId::new(&config.mesh.cluster).map_err(|error| unfit(error.to_string()))
+    ClusterId::new(&config.mesh.cluster).map_err(|error| usage_error(error.to_string()))
 }
 
 fn describe(contents: &Contents, config: &Config, is_fenced: bool) {
     let header = &contents.header;
     println!(
         "The backup holds mesh {} as it was in cluster {} at revision {} (timeline {}, epoch {}): {} peers, {} \
-         operations, {} audit records from revision {} on. Its bytes, digest and audit chain hold.",
+         operations, {} audit records from revision {} on. Its checksums, digest and audit chain are valid.",
         header.mesh,
         header.cluster,
         header.position.revision,
@@ -268,8 +267,8 @@ fn describe(contents: &Contents, config: &Config, is_fenced: bool) {
         return;
     }
     println!(
-        "Restoring makes it cluster {} with epoch {}. What came after revision {} is not in it: cursors and tokens from \
-         there on are refused with `diverged`. Clusters that were {} or {} become {}.",
+        "Restoring makes it cluster {} with epoch {}. Changes after revision {} are not included: cursors and tokens from \
+         later revisions get `diverged`. Clusters that were {} or {} become {}.",
         config.mesh.cluster,
         header.epoch.0.saturating_add(1),
         header.position.revision,
@@ -281,22 +280,22 @@ fn describe(contents: &Contents, config: &Config, is_fenced: bool) {
 
 /// Writes both stores, and closes them.
 fn fill(
-    filling: &Filling,
+    directory: &RestoreDirectory,
     options: &Options,
     config: &Config,
     contents: &Contents,
     origin: Origin,
 ) -> Result<Restored, Failure> {
-    let invalid = |error: statemachine::InvalidId| unfit(error.to_string());
+    let invalid = |error: statemachine::InvalidId| usage_error(error.to_string());
     let own = raft::Identity {
         mesh: MeshId::new(&config.mesh.id).map_err(invalid)?,
         cluster: cluster_id(config)?,
         node: NodeId(config.node.id),
     };
-    let [log, state] = [Store::Log, Store::State].map(|store| engine(&filling.store(store.as_str()), store, config));
+    let [log, state] = [Store::Log, Store::State].map(|store| engine(&directory.store(store.as_str()), store, config));
     let mut restore = Restore::begin(log?, state?, &own).map_err(disk)?;
     read(&options.backup, "restoring", |part, _| match part {
-        // It is the file that was checked, unless somebody writes to it: then the digest will not fit.
+        // The file was verified above. If it has changed since, the digest check fails.
         Part::Rows(rows) => restore.rows(rows).map_err(disk),
         Part::Header(_) | Part::End(_) => Ok(()),
     })?;
@@ -332,12 +331,12 @@ fn fill(
         .map_err(|error| match error {
             RestoreError::Engine(error) => disk(error),
             RestoreError::Rejected(rejection) => {
-                unfit(format!("the backup cannot be restored: {}", rejection.detail()))
+                usage_error(format!("the backup cannot be restored: {}", rejection.detail()))
             }
         })
 }
 
-/// A line of progress on a terminal; nothing elsewhere.
+/// A progress line. It is shown only on a terminal.
 struct Progress<'a> {
     doing: &'a str,
     length: u64,

@@ -1,6 +1,6 @@
-//! The life of a node, from top to bottom.
+//! Startup and shutdown of a node.
 //!
-//! [`run`] is the whole story; [`Node`] is the same for who wants to look inside while it goes on.
+//! [`run`] runs a node to completion. [`Node`] offers the same steps to callers that need access to the running node.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -33,28 +33,28 @@ use crate::rebalancer::{self, RebalancerPort};
 use crate::replication;
 use crate::vitals::Vitals;
 
-/// How long founding a cluster may take: it is one entry in this node's own log.
+/// Timeout for founding a cluster, which writes one entry to this node's log.
 const FOUND_WITHIN: Duration = Duration::from_secs(30);
 
-/// How long handing leadership away may take; then another will be elected as after a crash.
+/// Timeout for the leadership transfer at shutdown. After it, the other nodes elect a leader as after a crash.
 const HAND_OVER_WITHIN: Duration = Duration::from_millis(1_500);
 
-/// How long a node waits for its cluster before it says so …
-const WAITING_SAID_AFTER: Duration = Duration::from_secs(2);
+/// Delay before the first log line about waiting for the cluster.
+const WAITING_LOG_AFTER: Duration = Duration::from_secs(2);
 
-/// … and how often it says so then.
-const WAITING_SAID_EVERY: Duration = Duration::from_secs(30);
+/// Interval between further log lines about waiting for the cluster.
+const WAITING_LOG_EVERY: Duration = Duration::from_secs(30);
 
-/// How long the configured members may take to say whether they know a node without data.
-const ASKED_WITHIN: Duration = Duration::from_secs(2);
+/// Timeout for asking the configured members whether they know this empty node.
+const MEMBERSHIP_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How soon a node stops itself after others have refused it for good.
+/// Time within which a node stops itself after other nodes have permanently rejected it.
 const FATAL_WITHIN: Duration = Duration::from_millis(500);
 
-/// Runs a node until `stop` resolves, or until it has to stop itself.
+/// Runs a node until `stop` resolves or a fatal error occurs.
 ///
 /// # Errors
-/// Why it could not start, or had to stop.
+/// The node cannot start, or stops after a fatal error.
 pub async fn run(config: Config, env: Env, stop: impl Future<Output = ()> + Send) -> Result<(), Failure> {
     let node = Node::start(config, env).await?;
     let failed = tokio::select! {
@@ -70,7 +70,7 @@ pub async fn run(config: Config, env: Env, stop: impl Future<Output = ()> + Send
     }
 }
 
-/// A node that runs.
+/// A running node.
 pub struct Node {
     config: Config,
     handle: Handle,
@@ -87,10 +87,10 @@ pub struct Node {
 }
 
 impl Node {
-    /// Starts one: consensus, the loops that keep its cluster going, replication, and the API, in this order.
+    /// Starts a node: consensus, the controllers, replication and the API, in this order.
     ///
     /// # Errors
-    /// Its stores are damaged or another's, or its configuration does not hold together.
+    /// The stores are damaged or belong to another node, or the configuration is inconsistent.
     pub async fn start(config: Config, env: Env) -> Result<Self, Failure> {
         let Env {
             log,
@@ -134,7 +134,7 @@ impl Node {
             listen: raft,
             seed: rng.next_u64(),
             incarnation,
-            // Nobody has anything to say to a founder that has not founded yet.
+            // A founder accepts no other node until it has founded the cluster.
             pinned: if founder { Some(Vec::new()) } else { pinned },
         })
         .await?;
@@ -147,10 +147,10 @@ impl Node {
         }
         let watching = disk::watch(disk, config.disk_marks(), every, handle.health().clone(), threads);
         let watching = AbortOnDropHandle::new(tokio::spawn(watching));
-        let waiting = tokio::spawn(say_while_waiting(handle.clone(), members(&config)));
+        let waiting = tokio::spawn(log_while_waiting(handle.clone(), members(&config)));
         let measuring = AbortOnDropHandle::new(tokio::spawn(latency::warn(config.raft.clone(), handle.clone())));
 
-        // The loops. The first leader begins the mesh; every node is ready to be that leader.
+        // The controllers. The first leader initializes the mesh, and any node may be that leader.
         let refusals = Arc::new(RefusalLog::default());
         let init = InitMesh {
             mesh: identity.mesh.clone(),
@@ -205,7 +205,7 @@ impl Node {
         };
         let replication = replication::start(replication, &mut registry.lock());
 
-        // The API, last: whoever gets in finds everything behind it.
+        // Start the API last, so that everything behind it is running when a client connects.
         let facts = Arc::new(Facts {
             handle: handle.clone(),
             stopping: AtomicBool::new(false),
@@ -248,7 +248,7 @@ impl Node {
             },
         };
         let server = Server::new(parts, api_stop.clone())
-            .map_err(|error| Failure::new(Exit::Failed, format!("the API cannot be served: {error}")))?;
+            .map_err(|error| Failure::new(Exit::Failed, format!("cannot serve the API: {error}")))?;
         let api = server.clone();
         let server = tokio::spawn(async move {
             let over_quic = async {
@@ -275,7 +275,7 @@ impl Node {
         })
     }
 
-    /// Consensus, for who wants to look.
+    /// Returns the Raft handle.
     pub fn handle(&self) -> &Handle {
         &self.handle
     }
@@ -285,32 +285,34 @@ impl Node {
         &self.replication.port.handle
     }
 
-    /// The node's metrics.
+    /// Returns the node's metrics registry.
     pub fn registry(&self) -> &api_server::metrics::Shared {
         &self.registry
     }
 
-    /// Stops in good order, within the configured time: hands leadership away, finishes what is under way, those requests
-    /// among it that it carries to the leader, and only then leaves the cluster's log alone and flushes.
+    /// Shuts down gracefully within the configured timeout.
+    ///
+    /// Transfers leadership and finishes active requests, including those forwarded to the leader. Then stops Raft and
+    /// flushes.
     pub async fn stop(self) {
         let deadline = Instant::now() + Duration::from_millis(self.config.node.shutdown_timeout_ms);
         tracing::info!("the node stops");
         if self.handle.status().is_leader() {
             let hand_over = deadline.min(Instant::now() + HAND_OVER_WITHIN);
             if let Err(error) = self.handle.transfer_leadership(None, hand_over).await {
-                tracing::info!(%error, "leadership was not handed over");
+                tracing::info!(%error, "leadership transfer failed");
             }
         }
-        // Changes are refused only where there is no other leader that could take them.
+        // Reject mutations only after the transfer, so that a new leader can take them if there is one.
         self.facts.stopping.store(true, Ordering::Relaxed);
         self.end(deadline).await;
         tracing::info!("the node has stopped");
     }
 
-    /// Stops because it has to. Nothing more is acknowledged from the moment consensus said so.
+    /// Stops after a fatal error. The node acknowledges nothing from the moment that Raft reported the error.
     pub async fn fail(self, fatal: Fatal) -> Failure {
         self.facts.stopping.store(true, Ordering::Relaxed);
-        // Requests that wait are told at once; there is nothing to hand over.
+        // Fail waiting requests immediately. There is no leadership to transfer.
         self.api.give_up();
         let deadline = Instant::now() + Duration::from_millis(self.config.node.shutdown_timeout_ms.min(2_000));
         self.end(deadline).await;
@@ -323,19 +325,19 @@ impl Node {
         let abort = self.server.abort_handle();
         if tokio::time::timeout_at(deadline, self.server).await.is_err() {
             abort.abort();
-            tracing::warn!("requests were still under way when the node stopped");
+            tracing::warn!("shutdown timed out: aborting active requests");
         }
         // Requests need the mesh lease until they have ended.
         self.replication.stop().await;
         if tokio::time::timeout_at(deadline, self.loops.stop()).await.is_err() {
-            tracing::warn!("the loops did not stop in time");
+            tracing::warn!("shutdown timed out: controllers did not stop");
         }
-        // Flushing gets its time even when the rest took too long: it saves the next start some.
+        // Allow time for flushing even after the deadline, because it speeds up the next start.
         let left = deadline
             .saturating_duration_since(Instant::now())
             .max(Duration::from_secs(1));
         if let Err(error) = self.handle.shutdown(left).await {
-            tracing::warn!(%error, "the stores were not closed in good order; the next start repairs that");
+            tracing::warn!(%error, "stores were not closed cleanly; the next start recovers them");
         }
     }
 }
@@ -353,7 +355,7 @@ fn random_timeline(rng: &mut dyn RngCore) -> TimelineId {
     TimelineId(u128::from(rng.next_u64()) << 64 | u128::from(rng.next_u64()))
 }
 
-/// Begins the cluster, unless an earlier start has done so.
+/// Founds the cluster, unless an earlier start has done so.
 async fn found(config: &Config, handle: &Handle) -> Result<(), Failure> {
     if handle.status().initialized {
         return Ok(());
@@ -378,12 +380,12 @@ async fn found(config: &Config, handle: &Handle) -> Result<(), Failure> {
         Err(raft::Error::Fatal(fatal)) => Err(fatal.into()),
         Err(error) => Err(Failure::new(
             Exit::Failed,
-            format!("the cluster could not be founded: {error}"),
+            format!("cannot found the cluster: {error}"),
         )),
     }
 }
 
-/// The first members of the cluster, as the configuration has them.
+/// Returns the cluster's initial members from the configuration.
 fn members(config: &Config) -> Vec<(NodeId, Endpoint)> {
     let members = config.mesh.members.0.iter().map(|member| {
         let endpoint = Endpoint {
@@ -395,17 +397,17 @@ fn members(config: &Config) -> Vec<(NodeId, Endpoint)> {
     members.collect()
 }
 
-/// Tells the operator of an empty node what it waits for, now and then.
-async fn say_while_waiting(handle: Handle, configured: Vec<(NodeId, Endpoint)>) {
+/// Periodically logs what an empty node is waiting for.
+async fn log_while_waiting(handle: Handle, configured: Vec<(NodeId, Endpoint)>) {
     let mut status = handle.watch_status();
-    // A cluster that is being founded, or found again on disk, shows within a moment.
-    tokio::time::sleep(WAITING_SAID_AFTER).await;
-    // A node that has this one as a member. Nothing that is said then may lead to the founding of another cluster.
+    // A cluster that is being founded or loaded from disk appears within this delay.
+    tokio::time::sleep(WAITING_LOG_AFTER).await;
+    // A node that lists this one as a member. If there is one, the log must not suggest founding a new cluster.
     let mut known_to = None;
     loop {
         if known_to.is_none() {
-            known_to = handle.known_to(&configured, Instant::now() + ASKED_WITHIN).await;
-            // Another node may have said that this one was removed, or that its directory is an old copy.
+            known_to = handle.known_to(&configured, Instant::now() + MEMBERSHIP_QUERY_TIMEOUT).await;
+            // Another node may have reported that this one was removed, or that its directory is a stale copy.
             if tokio::time::timeout(FATAL_WITHIN, handle.fatal()).await.is_ok() {
                 return;
             }
@@ -423,22 +425,22 @@ async fn say_while_waiting(handle: Handle, configured: Vec<(NodeId, Endpoint)>) 
             (Some(_), Some(leader)) => tracing::info!(
                 %leader,
                 snapshot_bytes = arrived,
-                "this node is being rebuilt by its cluster: leave it alone until it says that it has recovered"
+                "this node is being rebuilt by its cluster: no action is needed; wait until it logs that it has recovered"
             ),
             (Some(node), None) => tracing::warn!(
                 member = %node,
-                "this node has no data, and will be rebuilt by its cluster once that has a leader: leave it alone, and \
-                 see that a majority of the other nodes runs"
+                "this node has no data, and will be rebuilt by its cluster once that has a leader: leave it running, and \
+                 make sure that a majority of the other nodes is running"
             ),
             (None, _) => tracing::warn!(
                 "this node has no data and waits for its cluster to find it. If its data was removed so that the others \
-                 rebuild it, start them, and leave it alone. Only if it is the first node of a new mesh, stop it and run \
+                 rebuild it, start them and leave it running. Only if it is the first node of a new mesh, stop it and run \
                  `meshkit-node init --config FILE` with its configuration, on this one node only"
             ),
         }
-        let said = Instant::now();
-        while !status.borrow_and_update().initialized && said.elapsed() < WAITING_SAID_EVERY {
-            match tokio::time::timeout(WAITING_SAID_EVERY, status.changed()).await {
+        let logged_at = Instant::now();
+        while !status.borrow_and_update().initialized && logged_at.elapsed() < WAITING_LOG_EVERY {
+            match tokio::time::timeout(WAITING_LOG_EVERY, status.changed()).await {
                 Ok(Ok(())) | Err(_) => {}
                 Ok(Err(_)) => return,
             }
@@ -446,7 +448,7 @@ async fn say_while_waiting(handle: Handle, configured: Vec<(NodeId, Endpoint)>) 
     }
 }
 
-/// Carries refusals from the API to the files on this node, at once, and to the loop that commits them.
+/// Passes refusals from the API to the local audit files, and to the controller that commits them.
 struct RefusalSink {
     trail: Arc<RefusalLog>,
     files: Option<audit_log::Sink>,

@@ -1,11 +1,11 @@
-//! What the operating system tells the process.
+//! Signal handling.
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::exit::{Exit, Failure};
 
 fn on(kind: SignalKind) -> Result<Signal, Failure> {
-    signal(kind).map_err(|error| Failure::new(Exit::Failed, format!("signals cannot be received: {error}")))
+    signal(kind).map_err(|error| Failure::new(Exit::Failed, format!("cannot install a signal handler: {error}")))
 }
 
 /// SIGTERM and SIGINT: stop.
@@ -16,10 +16,10 @@ pub struct Stop {
 }
 
 impl Stop {
-    /// Takes both from now on.
+    /// Installs the handlers for both signals.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// A handler cannot be installed.
     pub fn listen() -> Result<Self, Failure> {
         Ok(Self {
             term: on(SignalKind::terminate())?,
@@ -27,8 +27,8 @@ impl Stop {
         })
     }
 
-    /// Resolves when one came.
-    pub async fn asked(&mut self) {
+    /// Resolves when either signal arrives.
+    pub async fn received(&mut self) {
         tokio::select! {
             _ = self.term.recv() => {}
             _ = self.int.recv() => {}
@@ -36,21 +36,21 @@ impl Stop {
     }
 }
 
-/// SIGHUP: read files again.
+/// SIGHUP: reload files.
 #[derive(Debug)]
 pub struct Reload(Signal);
 
 impl Reload {
-    /// Takes it from now on.
+    /// Installs the handler.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// The handler cannot be installed.
     pub fn listen() -> Result<Self, Failure> {
         on(SignalKind::hangup()).map(Self)
     }
 
-    /// Resolves each time it came.
-    pub async fn asked(&mut self) {
+    /// Resolves when the next signal arrives.
+    pub async fn received(&mut self) {
         self.0.recv().await;
     }
 }

@@ -1,4 +1,4 @@
-//! The two stores of a node, in RocksDB, and what they take of memory.
+//! The node's two RocksDB stores, and their memory metric.
 
 use std::fmt;
 use std::sync::{Arc, Weak};
@@ -22,10 +22,10 @@ pub(crate) struct Stores {
 }
 
 impl Stores {
-    /// Opens them where they belong.
+    /// Opens both stores in the data directory.
     ///
     /// # Errors
-    /// One is in use, damaged or not ours.
+    /// A store is in use, damaged or not a MeshKit store.
     pub(crate) async fn open(config: &Config, directory: &DataDirectory) -> Result<Self, Failure> {
         let options = config.stores();
         let paths = [Store::Log, Store::State].map(|store| (store, directory.store(store.as_str())));
@@ -38,11 +38,11 @@ impl Stores {
         });
         let opened = opened
             .await
-            .map_err(|error| Failure::new(Exit::Failed, format!("opening the stores: {error}")))?;
+            .map_err(|error| Failure::new(Exit::Failed, format!("cannot open the stores: {error}")))?;
         opened.map_err(|error| error.to_fatal().into())
     }
 
-    /// What shows their memory, for as long as they are open.
+    /// Returns a collector that reports the stores' memory while they are open.
     pub(crate) fn memory(&self) -> Memory {
         Memory {
             stores: [(Store::Log, &self.log), (Store::State, &self.state)]
@@ -51,14 +51,14 @@ impl Stores {
     }
 }
 
-/// Their memory as a metric, read when somebody looks. Holds no store open.
+/// Reports the stores' memory at each scrape. It does not keep them open.
 #[derive(Debug)]
 pub(crate) struct Memory {
     stores: [(&'static str, Weak<RocksEngine>); 2],
 }
 
 impl Memory {
-    /// Shows it in a registry.
+    /// Registers the collector.
     pub(crate) fn register(self, registry: &mut Registry) {
         registry.register_collector(Box::new(self));
     }
@@ -66,7 +66,7 @@ impl Memory {
 
 impl Collector for Memory {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        let help = "Memory of RocksDB by store and what it is for: block_cache, memtables, table_readers";
+        let help = "RocksDB memory by store and purpose: block_cache, memtables, table_readers";
         let mut metric = encoder.encode_descriptor("meshkit_storage_memory_bytes", help, None, MetricType::Gauge)?;
         for (store, engine) in &self.stores {
             let Some(memory) = engine.upgrade().map(|engine| engine.memory()) else {

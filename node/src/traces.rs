@@ -1,7 +1,7 @@
 //! Traces, sent to an OpenTelemetry collector over OTLP.
 //!
-//! Spans are gathered in a bounded queue and sent by a thread of their own: a collector that is slow or away costs spans,
-//! never a request.
+//! A separate thread sends spans from a bounded queue. A slow or unreachable collector loses spans, but never delays a
+//! request.
 
 use std::time::Duration;
 
@@ -16,20 +16,20 @@ use tracing_subscriber::{Layer, filter::filter_fn, registry::LookupSpan};
 
 use crate::config::Config;
 
-/// Spans that wait to be sent; what comes beyond is dropped.
+/// Maximum number of queued spans. Further ones are dropped.
 const QUEUE_MAX: usize = 4096;
-/// How long what was gathered waits at the most, and how long sending it may take.
+/// Maximum delay before queued spans are sent, and the timeout for sending them.
 const SEND_EVERY: Duration = Duration::from_millis(500);
 const SEND_WITHIN: Duration = Duration::from_secs(5);
 
-/// Sends traces until it is shut down. To be made within the runtime, whose network it uses.
+/// Exports traces until it is stopped. Must be created inside the runtime, whose I/O driver it uses.
 #[derive(Debug)]
 pub struct Traces {
     provider: SdkTracerProvider,
 }
 
 impl Traces {
-    /// As the configuration asks; none where it names no collector.
+    /// Starts the exporter. Returns `None` if no collector is configured.
     ///
     /// # Errors
     /// The collector's address cannot be used.
@@ -47,7 +47,7 @@ impl Traces {
             .with_max_queue_size(QUEUE_MAX)
             .with_scheduled_delay(SEND_EVERY)
             .build();
-        // In thousandths, all of which a double holds well enough.
+        // The value is at most 1,000, which an `f64` holds exactly.
         #[allow(clippy::cast_precision_loss)]
         let share = config.telemetry.otlp_sampled_per_1000 as f64 / 1_000.0;
         let resource = Resource::builder_empty()
@@ -61,14 +61,14 @@ impl Traces {
             .build();
         let provider = SdkTracerProvider::builder()
             .with_span_processor(BatchSpanProcessor::builder(exporter).with_batch_config(queue).build())
-            // A caller who is in a trace decides; of the others, a share.
+            // Follow the client's sampling decision if it sends a trace context. Otherwise sample by ratio.
             .with_sampler(Sampler::ParentBased(Box::new(Sampler::TraceIdRatioBased(share))))
             .with_resource(resource)
             .build();
         Ok(Some(Self { provider }))
     }
 
-    /// What turns spans of the target [`raft::traces::TARGET`] into those that are sent.
+    /// Returns the layer that exports spans of the target [`raft::traces::TARGET`].
     pub fn layer<S>(&self) -> impl Layer<S> + use<S>
     where
         S: Subscriber + for<'span> LookupSpan<'span>,
@@ -82,10 +82,10 @@ impl Traces {
             .with_filter(filter_fn(|of| of.target() == raft::traces::TARGET))
     }
 
-    /// Sends what was gathered, and ends.
+    /// Flushes the queued spans and stops.
     pub fn stop(self) {
         if let Err(error) = self.provider.shutdown_with_timeout(SEND_EVERY) {
-            tracing::info!(%error, "the last spans were not sent");
+            tracing::info!(%error, "cannot flush the remaining spans");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! How this node and its cluster are, as metrics, read when somebody looks.
+//! Health metrics of this node and its cluster, read at each scrape.
 
 use std::fmt;
 use std::sync::Arc;
@@ -18,15 +18,15 @@ use statemachine::MeshState;
 use statemachine::presence::{Census, MASS_SILENCE};
 use statemachine::record::{Health, ShardStatus};
 
-/// Reads what there is to show.
+/// Collector of the health metrics.
 pub struct Vitals {
-    /// Consensus, which knows the alarms that the cluster has agreed on.
+    /// The Raft handle, which has the replicated alarms.
     pub handle: Handle,
-    /// What this node alone knows.
+    /// This node's local alarms.
     pub facts: Arc<dyn NodeFacts>,
-    /// What it saw of the members, while it leads.
+    /// The leader's observations of the members.
     pub seen: Arc<Mutex<Vec<Seen>>>,
-    /// What it hears of peers, while it leads.
+    /// The leader's view of peer heartbeats.
     pub hearing: Hearing,
 }
 
@@ -37,12 +37,12 @@ impl fmt::Debug for Vitals {
 }
 
 impl Vitals {
-    /// Shows them in a registry.
+    /// Registers the collector.
     pub fn register(self, registry: &mut Registry) {
         registry.register_collector(Box::new(self));
     }
 
-    /// Every alarm that is up, as name and node; node 0 for one that is about no node.
+    /// Returns the name and node of every active alarm. Node 0 means that the alarm concerns no node.
     fn alarms(&self, view: &View, census: &Census) -> Vec<(String, String)> {
         let agreed = view.state().cluster.alarms();
         let mut alarms: Vec<_> = agreed
@@ -59,11 +59,11 @@ impl Vitals {
 
 impl Collector for Vitals {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        // All of one moment.
+        // Use one view, so that the metrics are consistent.
         let view = self.handle.view();
         let leads = self.handle.status().is_leader();
         let census = Census::of(&view.state().mesh).heard(leads, self.hearing.mass_silence());
-        let help = "1 for each alarm that is up, by name and node";
+        let help = "1 for each active alarm, by name and node";
         let mut metric = encoder.encode_descriptor("meshkit_alarm", help, None, MetricType::Gauge)?;
         for (name, node) in self.alarms(&view, &census) {
             let labels = [("name", name), ("node", node)];
@@ -73,12 +73,12 @@ impl Collector for Vitals {
             for (name, help, value) in [
                 (
                     "meshkit_disk_free_bytes",
-                    "What is left on the disk of the data directory, the ballast not counted",
+                    "Free space on the disk of the data directory, excluding the ballast",
                     disk.free_bytes,
                 ),
                 (
                     "meshkit_disk_mark_bytes",
-                    "Below this many free bytes the node takes no mutations",
+                    "Free bytes below which the node rejects mutations",
                     disk.mark_bytes,
                 ),
             ] {
@@ -102,16 +102,16 @@ impl Collector for Vitals {
     }
 }
 
-/// What this node's consensus is doing.
+/// Encodes the Raft metrics.
 fn consensus(handle: &Handle, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
     let status = handle.status();
     let name = "meshkit_raft_role";
     let mut metric =
-        encoder.encode_descriptor(name, "1 for what this node is to its cluster", None, MetricType::Gauge)?;
+        encoder.encode_descriptor(name, "1 for this node's Raft role", None, MetricType::Gauge)?;
     let role = [("role", status.role.as_str())];
     ConstGauge::new(1_i64).encode(metric.encode_family(&role)?)?;
     gauge(encoder, "meshkit_raft_term", "The current term", status.term)?;
-    let help = "Voters that answer the leader, itself included; 0 on others. Without a leader: that answer this node";
+    let help = "Voters that respond to the leader, including itself; 0 on others. Without a leader: to this node";
     gauge(
         encoder,
         "meshkit_raft_voters_reachable",
@@ -124,7 +124,7 @@ fn consensus(handle: &Handle, encoder: &mut DescriptorEncoder<'_>) -> fmt::Resul
         "Members that vote",
         status.quorum.voters as u64,
     )?;
-    let help = "Places in the log: last, committed, applied, durable in the state store, purged";
+    let help = "Log indexes: last, committed, applied, durable in the state store, purged";
     let mut metric = encoder.encode_descriptor("meshkit_raft_log_index", help, None, MetricType::Gauge)?;
     for (at, index) in [
         ("last", status.last_log_index),
@@ -143,7 +143,7 @@ fn consensus(handle: &Handle, encoder: &mut DescriptorEncoder<'_>) -> fmt::Resul
             ConstGauge::new(signed(lag)).encode(metric.encode_family(&labels)?)?;
         }
     }
-    let help = "Time since a member last answered; shown by the leader";
+    let help = "Time since a member last responded; shown by the leader";
     let mut metric = encoder.encode_descriptor("meshkit_raft_member_silence_seconds", help, None, MetricType::Gauge)?;
     for member in &status.members {
         if let Some(contact) = member.last_contact {
@@ -151,7 +151,7 @@ fn consensus(handle: &Handle, encoder: &mut DescriptorEncoder<'_>) -> fmt::Resul
             ConstGauge::new(contact.as_secs_f64()).encode(metric.encode_family(&labels)?)?;
         }
     }
-    let help = "When the certificate was issued by whose key a member is known; earlier keys of it are refused";
+    let help = "Issue time of the certificate with a member's recorded key; its earlier keys are rejected";
     let name = "meshkit_raft_member_key_issued_seconds";
     let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
     for (node, key) in handle.view().state().cluster.keys() {
@@ -194,13 +194,13 @@ fn consensus(handle: &Handle, encoder: &mut DescriptorEncoder<'_>) -> fmt::Resul
     Ok(())
 }
 
-/// What this node makes of heartbeats while it leads.
+/// Encodes the leader's heartbeat metrics.
 fn presence(hearing: &Hearing, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
     let help =
-        "Peers that are silent while too many are for any to be declared dead, as the leader sees it; 0 otherwise";
+        "Silent peers while the leader sees too many of them to declare any dead; 0 otherwise";
     let silent = hearing.mass_silence().map_or(0, |silence| silence.silent);
     gauge(encoder, "meshkit_presence_mass_silence", help, silent)?;
-    let help = "Peers that this node has had recorded as seen otherwise, by how they were seen then";
+    let help = "Peer health transitions that this node has committed, by new health";
     let mut metric = encoder.encode_descriptor("meshkit_presence_transitions", help, None, MetricType::Counter)?;
     for (health, count) in hearing.transitions() {
         ConstCounter::new(count).encode(metric.encode_family(&[("to", health.word())])?)?;
@@ -208,7 +208,7 @@ fn presence(hearing: &Hearing, encoder: &mut DescriptorEncoder<'_>) -> fmt::Resu
     Ok(())
 }
 
-/// What the mesh's state holds, as this node has it.
+/// Encodes metrics of this node's copy of the mesh state.
 fn mesh(mesh: &MeshState, census: &Census, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
     let revision = mesh.position().revision.0;
     gauge(
@@ -219,7 +219,7 @@ fn mesh(mesh: &MeshState, census: &Census, encoder: &mut DescriptorEncoder<'_>) 
     )?;
     let help = "The oldest revision whose history is kept";
     gauge(encoder, "meshkit_history_floor_revision", help, mesh.floor().0)?;
-    gauge(encoder, "meshkit_epoch", "The mesh's fencing number", mesh.epoch().0)?;
+    gauge(encoder, "meshkit_epoch", "The mesh's epoch, used for fencing", mesh.epoch().0)?;
     let signed_up_to = mesh.last_checkpoint().map_or(0, |last| last.revision.0);
     let help = "The last revision of the audit trail that a checkpoint has signed";
     gauge(encoder, "meshkit_audit_signed_revision", help, signed_up_to)?;
@@ -230,7 +230,7 @@ fn mesh(mesh: &MeshState, census: &Census, encoder: &mut DescriptorEncoder<'_>) 
         help,
         revision.saturating_sub(signed_up_to),
     )?;
-    let help = "Operations that are under way";
+    let help = "Running operations";
     gauge(encoder, "meshkit_operations_running", help, mesh.operations_running())?;
     let peers = mesh.peers_by_status();
     let mut metric = encoder.encode_descriptor("meshkit_peers", "Peers, by status", None, MetricType::Gauge)?;
@@ -242,7 +242,7 @@ fn mesh(mesh: &MeshState, census: &Census, encoder: &mut DescriptorEncoder<'_>) 
     ] {
         ConstGauge::new(i64::from(count)).encode(metric.encode_family(&[("status", status)])?)?;
     }
-    let help = "Peers, by how they are seen: unknown where they never sent a heartbeat";
+    let help = "Peers, by health; unknown if they never sent a heartbeat";
     let mut metric = encoder.encode_descriptor("meshkit_peers_seen", help, None, MetricType::Gauge)?;
     for (health, seen) in [
         (Health::Unknown, census.unknown),
@@ -261,10 +261,10 @@ fn mesh(mesh: &MeshState, census: &Census, encoder: &mut DescriptorEncoder<'_>) 
     gauge(
         encoder,
         "meshkit_shards_unowned",
-        "Shards that nobody owns",
+        "Shards without an owner",
         mesh.unowned_count(),
     )?;
-    let help = "Shards whose owner is suspect or dead, or was never heard of while other peers were";
+    let help = "Shards whose owner is suspect or dead, or never sent a heartbeat while other peers did";
     gauge(encoder, "meshkit_shards_owned_by_silent", help, census.shards_of_silent)
 }
 

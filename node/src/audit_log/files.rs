@@ -1,4 +1,5 @@
-//! A row of files that is written at its end and let go of at its beginning: `audit-<number>.jsonl`.
+//! Rotating audit files, `audit-<number>.jsonl`. Lines are appended to the newest file, and the oldest files are
+//! deleted.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Write};
@@ -12,36 +13,36 @@ use crate::folders;
 
 const PREFIX: &str = "audit-";
 const SUFFIX: &str = ".jsonl";
-/// For the node's user alone: the lines say who did what.
+/// Only the node's user may read the files, because they record each principal's actions.
 const FILE_MODE: u32 = 0o600;
 
 /// The record that was written last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Last {
-    /// Where it is in the mesh's history.
+pub struct LastRecord {
+    /// Its position in the mesh's history.
     pub position: Position,
     /// The audit chain's hash after it.
     pub chain: Hash,
 }
 
-/// The files.
+/// The set of rotating files in one directory.
 #[derive(Debug)]
 pub struct Files {
     directory: PathBuf,
     file_bytes_max: u64,
     files_max: usize,
-    /// Numbers of the files that are there, in order; the last one is written to.
+    /// Numbers of the existing files, in ascending order. The last file is appended to.
     numbers: Vec<u64>,
     open: Option<(File, u64)>,
 }
 
 impl Files {
-    /// Takes a directory, making it where there is none, and looks for the record that was written last. What
-    /// a crash has torn is cut away, with all that follows.
+    /// Opens a directory, creating it if necessary, and finds the last record. Truncates the newest file at the first
+    /// line that a crash has torn.
     ///
     /// # Errors
     /// The directory or a file in it cannot be read or written.
-    pub fn open(directory: &Path, file_bytes_max: u64, files_max: usize) -> io::Result<(Self, Option<Last>)> {
+    pub fn open(directory: &Path, file_bytes_max: u64, files_max: usize) -> io::Result<(Self, Option<LastRecord>)> {
         folders::create(directory)?;
         let mut numbers = Vec::new();
         for entry in fs::read_dir(directory)? {
@@ -68,7 +69,7 @@ impl Files {
             files.open = Some((file, whole));
         }
         let last = files.last()?;
-        files.let_go()?;
+        files.delete_oldest()?;
         Ok((files, last))
     }
 
@@ -76,8 +77,8 @@ impl Files {
         self.directory.join(format!("{PREFIX}{number:08}{SUFFIX}"))
     }
 
-    /// The newest record in the files.
-    fn last(&self) -> io::Result<Option<Last>> {
+    /// Returns the newest record in the files.
+    fn last(&self) -> io::Result<Option<LastRecord>> {
         for &number in self.numbers.iter().rev() {
             let mut found = None;
             for text in BufReader::new(File::open(self.path(number))?).split(b'\n') {
@@ -91,17 +92,17 @@ impl Files {
         Ok(None)
     }
 
-    /// Writes whole lines at the end. Where that fails, nothing of them is left.
+    /// Appends complete lines. If that fails, none of them remain in the file.
     ///
     /// # Errors
-    /// The disk does not take them.
+    /// The write fails.
     pub fn append(&mut self, lines: &[u8]) -> io::Result<()> {
         if self
             .open
             .as_ref()
             .is_none_or(|(_, bytes)| *bytes >= self.file_bytes_max)
         {
-            self.begin()?;
+            self.rotate()?;
         }
         let Some((file, bytes)) = &mut self.open else {
             return Err(io::Error::other("no file is open"));
@@ -114,7 +115,7 @@ impl Files {
             Err(error) => {
                 let before = *bytes;
                 if file.set_len(before).is_err() {
-                    // What half a line looks like is found out when the files are opened again; nothing is added to it.
+                    // Stop appending to this file. The partial line is dealt with when the files are next opened.
                     self.open = None;
                 }
                 Err(error)
@@ -122,8 +123,9 @@ impl Files {
         }
     }
 
-    /// Begins the next file, and lets go of the oldest ones. The last one is synced: a power cut may tear only the newest.
-    fn begin(&mut self) -> io::Result<()> {
+    /// Starts the next file and deletes the oldest ones. Syncs the previous file, so that a power cut can tear only the
+    /// newest.
+    fn rotate(&mut self) -> io::Result<()> {
         if let Some((file, _)) = &self.open {
             file.sync_data()?;
         }
@@ -136,10 +138,10 @@ impl Files {
         self.numbers.push(number);
         self.open = Some((file, 0));
         folders::sync(&self.directory)?;
-        self.let_go()
+        self.delete_oldest()
     }
 
-    fn let_go(&mut self) -> io::Result<()> {
+    fn delete_oldest(&mut self) -> io::Result<()> {
         while self.numbers.len() > self.files_max {
             let oldest = self.numbers[0];
             match fs::remove_file(self.path(oldest)) {
@@ -153,8 +155,10 @@ impl Files {
     }
 }
 
-/// The bytes up to the first line that is not whole: a power cut leaves zeros where it took a page, also in front of lines
-/// that reached the disk. No line has one.
+/// Returns the number of bytes before the first torn line.
+///
+/// A power cut leaves zeros in place of a lost page, even before lines that reached the disk. Valid lines contain no
+/// zero byte.
 fn whole_lines(file: &File) -> io::Result<u64> {
     let mut reader = BufReader::new(file);
     let (mut whole, mut line) = (0, Vec::new());
@@ -168,9 +172,9 @@ fn whole_lines(file: &File) -> io::Result<u64> {
     }
 }
 
-/// Reads a position back from its text.
-pub(super) fn read_position(timeline: &str, revision: u64, hash: &str) -> Option<Last> {
-    Some(Last {
+/// Parses the position and hash of a record.
+pub(super) fn read_position(timeline: &str, revision: u64, hash: &str) -> Option<LastRecord> {
+    Some(LastRecord {
         position: Position {
             timeline: TimelineId(u128::from_str_radix(timeline, 16).ok()?),
             revision: Revision(revision),

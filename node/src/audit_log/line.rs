@@ -1,4 +1,4 @@
-//! One line of the files: a JSON object with its `kind` in front. The names are those of the API.
+//! The line format of the audit files: a JSON object whose first field is `kind`. Field names match the API.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -7,9 +7,9 @@ use api_server::ports::AuthFailure;
 use serde::{Deserialize, Serialize};
 use statemachine::{NodeId, Recorded, Refusal, Revision};
 
-use super::files::{Last, read_position};
+use super::files::{LastRecord, read_position};
 
-/// How every record's line begins, so that others need not be parsed to find one.
+/// The prefix of every record line. It lets the reader skip other lines without parsing them.
 const RECORD: &[u8] = br#"{"kind":"record","#;
 
 #[derive(Serialize)]
@@ -86,36 +86,37 @@ fn write(line: &Line<'_>, out: &mut Vec<u8>) {
     let before = out.len();
     match serde_json::to_writer(&mut *out, line) {
         Ok(()) => out.push(b'\n'),
-        // Nothing in a line can fail to be written to memory; if it did, no half a line stays.
+        // Serializing to memory cannot fail. If it does, remove the partial line.
         Err(_) => out.truncate(before),
     }
 }
 
-/// A record, without what each changed record was and became: the trail has that, under the same hash.
+/// Writes a record without the values before and after each change. The replicated trail has those, under the same
+/// hash.
 pub(super) fn record(recorded: &Recorded, out: &mut Vec<u8>) {
     let unit = &recorded.unit;
-    let said = api_records::of_unit_without_changes(unit);
+    let audit = api_records::of_unit_without_changes(unit);
     let time = |time: Option<&_>| time.map(ToString::to_string).unwrap_or_default();
     let line = Line::Record {
-        revision: said.revision,
-        timeline: &said.timeline,
+        revision: audit.revision,
+        timeline: &audit.timeline,
         hash: recorded.chain.to_string(),
-        at: time(said.proposed_at.as_ref()),
-        mesh_time_ms: said.mesh_time_ms,
-        actor: &said.actor,
-        action: &said.action,
-        target: &said.target,
-        outcome: said.outcome().as_str_name(),
-        code: &said.code,
-        detail: &said.detail,
-        reason: &said.reason,
-        ticket: &said.ticket,
-        approval: &said.approval,
-        requester: &said.requester,
-        request_id: &said.request_id,
-        transport: &said.transport,
-        node: &said.node,
-        received_at: time(said.received_at.as_ref()),
+        at: time(audit.proposed_at.as_ref()),
+        mesh_time_ms: audit.mesh_time_ms,
+        actor: &audit.actor,
+        action: &audit.action,
+        target: &audit.target,
+        outcome: audit.outcome().as_str_name(),
+        code: &audit.code,
+        detail: &audit.detail,
+        reason: &audit.reason,
+        ticket: &audit.ticket,
+        approval: &audit.approval,
+        requester: &audit.requester,
+        request_id: &audit.request_id,
+        transport: &audit.transport,
+        node: &audit.node,
+        received_at: time(audit.received_at.as_ref()),
         changed: unit
             .changes()
             .iter()
@@ -126,7 +127,7 @@ pub(super) fn record(recorded: &Recorded, out: &mut Vec<u8>) {
     write(&line, out);
 }
 
-/// A request of a known caller that never became a command.
+/// Writes an authenticated request that was refused before it became a command.
 pub(super) fn refusal(refusal: &Refusal, out: &mut Vec<u8>) {
     let Refusal {
         actor,
@@ -195,12 +196,12 @@ pub(super) fn auth_failure_summary(source: Option<IpAddr>, summary: &FailureSumm
     write(&line, out);
 }
 
-/// How many refusals found no room on their way here.
+/// Writes the number of refusals that were dropped before they reached the files.
 pub(super) fn suppressed(refusals: u64, out: &mut Vec<u8>) {
     write(&Line::Suppressed { refusals }, out);
 }
 
-/// Revisions that this node could not have any more.
+/// Writes a gap: revisions that are no longer in this node's history.
 pub(super) fn gap(after: Revision, next: Revision, out: &mut Vec<u8>) {
     let line = Line::Gap {
         after_revision: after.0,
@@ -209,7 +210,7 @@ pub(super) fn gap(after: Revision, next: Revision, out: &mut Vec<u8>) {
     write(&line, out);
 }
 
-/// The lines above that are of later revisions are of a history that was left.
+/// Writes a fork: earlier lines with revisions above `after` belong to an abandoned timeline.
 pub(super) fn fork(after: Revision, timeline: String, out: &mut Vec<u8>) {
     let line = Line::Fork {
         after_revision: after.0,
@@ -218,8 +219,8 @@ pub(super) fn fork(after: Revision, timeline: String, out: &mut Vec<u8>) {
     write(&line, out);
 }
 
-/// Which record a line is about; none where it is no record's.
-pub(super) fn position(line: &[u8]) -> Option<Last> {
+/// Returns the position of a record line, or `None` for any other line.
+pub(super) fn position(line: &[u8]) -> Option<LastRecord> {
     #[derive(Deserialize)]
     struct Read {
         revision: u64,

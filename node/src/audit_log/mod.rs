@@ -1,9 +1,8 @@
-//! The audit trail as files on this node, beside the one that is replicated: for who collects logs, and for what is left
-//! when a mesh is not.
+//! A copy of the audit trail in local files, for log collectors and for use after the loss of a mesh.
 //!
-//! What this node applies is written as it applies it, refusals as they happen. Nothing waits for these files: where the
-//! disk does not take them, the node goes on, and they are caught up with from history. What history no longer has, is a
-//! line that says so.
+//! The node writes records as it applies them, and refusals as they happen. Nothing waits for these files. If a write
+//! fails, the node continues, and the files catch up from history later. Revisions that history no longer has are
+//! marked by a gap line.
 
 mod auth_failures;
 mod files;
@@ -29,21 +28,21 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 
 use auth_failures::AuthFailures;
-pub use files::{Files, Last};
+pub use files::{Files, LastRecord};
 
-/// Refusals on their way to the files; further ones are counted.
+/// Maximum number of queued refusals. Further ones are only counted.
 const REFUSALS_MAX: usize = 1_024;
-/// The most records that are written at once.
+/// Maximum number of records in one write.
 const BATCH: usize = 512;
 /// Pause after a write, so that a busy node writes many records at once. A refusal ends it: history cannot replace one.
 const GATHER_FOR: Duration = Duration::from_millis(20);
-/// How long nothing is tried after the disk has refused.
+/// Delay before retrying after a failed write.
 const PAUSE: Duration = Duration::from_secs(5);
 
 /// Interval between checks that a restarted node has caught up with its cluster.
 const REPLAY_PAUSE: Duration = Duration::from_millis(500);
 
-/// The way of refusals to the files.
+/// Queues refusals and failed authentications for the files.
 #[derive(Clone, Debug)]
 pub struct Sink {
     refusals: mpsc::Sender<Refusal>,
@@ -52,12 +51,12 @@ pub struct Sink {
 }
 
 impl Sink {
-    /// Takes one failed authentication, without waiting for the disk.
+    /// Queues one failed authentication, without waiting for the disk.
     pub fn note_auth_failure(&self, failure: &AuthFailure) {
         self.auth_failures.note(failure);
     }
 
-    /// Takes one refusal. Never waits: what finds no room is counted.
+    /// Queues one refusal without waiting. If the queue is full, the refusal is only counted.
     pub fn note(&self, refusal: Refusal) {
         if self.refusals.try_send(refusal).is_err() {
             self.suppressed.fetch_add(1, Ordering::Relaxed);
@@ -68,20 +67,20 @@ impl Sink {
 /// Writes the files until it is dropped.
 #[derive(Debug)]
 pub struct Running {
-    /// Where refusals go.
+    /// The queue for refusals.
     pub sink: Sink,
     _task: AbortOnDropHandle<()>,
 }
 
-/// Files that have been opened, with the record that they end with.
+/// The open audit files and their last record.
 #[derive(Debug)]
 pub struct Log {
     files: Files,
-    last: Option<Last>,
+    last: Option<LastRecord>,
 }
 
 impl Log {
-    /// Opens them: see [`Files::open`].
+    /// Opens the files. See [`Files::open`].
     ///
     /// # Errors
     /// The directory or a file in it cannot be read or written.
@@ -90,12 +89,12 @@ impl Log {
         Ok(Self { files, last })
     }
 
-    /// Writes from here on what the node applies and refuses.
+    /// Starts the task that writes this node's records and refusals.
     pub fn start(self, handle: Handle, registry: &mut Registry) -> Running {
         let (errors, revision) = (Counter::default(), Gauge::default());
-        let help = "How often the files of the audit trail on this node could not be written";
+        let help = "Failed writes to this node's audit files";
         registry.register("meshkit_audit_file_errors", help, errors.clone());
-        let help = "The revision up to which the files of the audit trail on this node are written";
+        let help = "The last revision written to this node's audit files";
         registry.register("meshkit_audit_file_revision", help, revision.clone());
         let (refusals, noted) = mpsc::channel(REFUSALS_MAX);
         let suppressed = Arc::new(AtomicU64::new(0));
@@ -128,12 +127,12 @@ struct Writer {
     revision: Gauge,
 }
 
-/// What there is to be written.
+/// The input of one write.
 struct Work {
     /// Records that follow what is written, if `behind` is false.
     units: Vec<Arc<Recorded>>,
     refusals: Vec<Refusal>,
-    /// Whether history has to be read.
+    /// True if the writer must catch up from history.
     behind: bool,
     /// True if only refusals may be written, because the files may be ahead of the node.
     replaying: bool,
@@ -162,9 +161,9 @@ impl Writer {
         let mut units = self.handle.units();
         let mut reseeded = self.handle.watch_reseeded();
         let mut writer = self;
-        // What happened while the node, or this, was away.
+        // Start by catching up on revisions that were applied while the writer was not running.
         let mut behind = true;
-        let mut said = false;
+        let mut error_logged = false;
         let mut gather_until = Instant::now();
         loop {
             behind |= reseeded.borrow_and_update().has_changed();
@@ -200,15 +199,15 @@ impl Writer {
             });
             let Ok((same, outcome)) = written.await else {
                 tracing::error!(
-                    "the files of the audit trail are not written any more until the node is started again"
+                    "audit file writer failed; restart the node to resume writing"
                 );
                 return;
             };
             writer = same;
             match outcome {
                 Ok(more) => {
-                    if std::mem::take(&mut said) {
-                        tracing::info!("the files of the audit trail are written again");
+                    if std::mem::take(&mut error_logged) {
+                        tracing::info!("audit file writes resumed");
                     }
                     behind = more;
                     if units.len() < BATCH {
@@ -217,8 +216,8 @@ impl Writer {
                 }
                 Err(why) => {
                     writer.errors.inc();
-                    if !std::mem::replace(&mut said, true) {
-                        tracing::error!(%why, "the files of the audit trail are not written; the trail itself is not affected");
+                    if !std::mem::replace(&mut error_logged, true) {
+                        tracing::error!(%why, "cannot write audit files; the replicated audit trail is not affected");
                     }
                     behind = true;
                     tokio::time::sleep(PAUSE).await;
@@ -233,7 +232,7 @@ impl Writer {
     async fn is_replaying(&self) -> bool {
         let view = self.handle.view();
         let timelines = view.state().mesh.timelines();
-        let is_known = |last: Last| timelines.iter().rev().any(|known| known.id == last.position.timeline);
+        let is_known = |last: LastRecord| timelines.iter().rev().any(|known| known.id == last.position.timeline);
         if self.log.last.is_none_or(is_known) {
             return false;
         }
@@ -245,7 +244,7 @@ impl Writer {
         is_behind
     }
 
-    /// Writes what there is; answers whether there is more in history.
+    /// Writes one batch. Returns true if history has more records to write.
     fn write(&mut self, work: Work) -> Result<bool, String> {
         let mut lines = Vec::new();
         for refusal in &work.refusals {
@@ -269,7 +268,7 @@ impl Writer {
         if !lines.is_empty()
             && let Err(error) = self.log.files.append(&lines)
         {
-            // Records are read again from history; refusals are nowhere else, but for the batch that is committed.
+            // Records are read again from history. Refusals are lost, except for those in the committed batch.
             let lost = suppressed + auth_failures + work.refusals.len() as u64;
             self.suppressed.fetch_add(lost, Ordering::Relaxed);
             return Err(error.to_string());
@@ -281,8 +280,8 @@ impl Writer {
     }
 }
 
-/// Adds records that come one after the other. Answers whether they all do; what does not is read from history.
-fn follow(units: &[Arc<Recorded>], last: &mut Option<Last>, lines: &mut Vec<u8>) -> bool {
+/// Appends consecutive records. Returns false at the first gap or timeline change; the caller then reads from history.
+fn follow(units: &[Arc<Recorded>], last: &mut Option<LastRecord>, lines: &mut Vec<u8>) -> bool {
     for recorded in units {
         let position = recorded.unit.position;
         let Some(before) = *last else { return false };
@@ -297,16 +296,16 @@ fn follow(units: &[Arc<Recorded>], last: &mut Option<Last>, lines: &mut Vec<u8>)
     true
 }
 
-fn add(recorded: &Recorded, last: &mut Option<Last>, lines: &mut Vec<u8>) {
+fn add(recorded: &Recorded, last: &mut Option<LastRecord>, lines: &mut Vec<u8>) {
     line::record(recorded, lines);
-    *last = Some(Last {
+    *last = Some(LastRecord {
         position: recorded.unit.position,
         chain: recorded.chain,
     });
 }
 
-/// Adds the next records of a view's history, or a line about those that it has no more. Answers whether there are more.
-fn catch_up(view: &View, last: &mut Option<Last>, lines: &mut Vec<u8>) -> Result<bool, Error> {
+/// Appends the next records from history, with a gap line for compacted ones. Returns true if more records remain.
+fn catch_up(view: &View, last: &mut Option<LastRecord>, lines: &mut Vec<u8>) -> Result<bool, Error> {
     let mesh = &view.state().mesh;
     let head = mesh.position();
     if mesh.mesh().is_none() {
@@ -318,9 +317,9 @@ fn catch_up(view: &View, last: &mut Option<Last>, lines: &mut Vec<u8>) -> Result
             // A node that has just started may be behind its own files for a moment.
             return Ok(false);
         }
-        if let Some(shared) = cut.or_else(|| left(mesh, written.position)) {
+        if let Some(shared) = cut.or_else(|| fork_point(mesh, written.position)) {
             line::fork(shared, head.timeline.to_string(), lines);
-            *last = Some(Last {
+            *last = Some(LastRecord {
                 position: Position {
                     timeline: head.timeline,
                     revision: shared,
@@ -344,7 +343,7 @@ fn catch_up(view: &View, last: &mut Option<Last>, lines: &mut Vec<u8>) -> Result
 }
 
 /// Returns the last revision that is still valid, if a seeding has moved the written record into a tail.
-fn cut_by_seed(view: &View, written: Last) -> Result<Option<Revision>, Error> {
+fn cut_by_seed(view: &View, written: LastRecord) -> Result<Option<Revision>, Error> {
     let revision = written.position.revision;
     if view
         .hashes_at(revision)?
@@ -363,11 +362,11 @@ fn cut_by_seed(view: &View, written: Last) -> Result<Option<Revision>, Error> {
     Ok(None)
 }
 
-/// The last revision that a history shares with a position that it has left; none where it has not.
-fn left(mesh: &MeshState, position: Position) -> Option<Revision> {
+/// Returns the last common revision if the mesh's history has forked before `position`, otherwise `None`.
+fn fork_point(mesh: &MeshState, position: Position) -> Option<Revision> {
     let timelines = mesh.mesh().map(|mesh| mesh.timelines.as_slice()).unwrap_or_default();
     let Some(at) = timelines.iter().position(|timeline| timeline.id == position.timeline) else {
-        // Nothing is known of it, so nothing is known to be shared.
+        // The timeline is unknown, so assume that no revision is shared.
         return Some(Revision(0));
     };
     let child = timelines.get(at + 1)?;

@@ -9,8 +9,8 @@ use super::*;
 
 const LINE_BYTES: u64 = 400;
 
-fn place(revision: u64) -> Last {
-    Last {
+fn place(revision: u64) -> LastRecord {
+    LastRecord {
         position: Position {
             timeline: TimelineId(7),
             revision: Revision(revision),
@@ -19,9 +19,9 @@ fn place(revision: u64) -> Last {
     }
 }
 
-/// A record's line, as far as finding it again goes.
+/// Returns a record line with only the fields needed to find its position.
 fn record_line(revision: u64) -> Vec<u8> {
-    let Last { position, chain } = place(revision);
+    let LastRecord { position, chain } = place(revision);
     format!(
         "{{\"kind\":\"record\",\"revision\":{revision},\"timeline\":\"{}\",\"hash\":\"{chain}\",\"reason\":\"{}\"}}\n",
         position.timeline,
@@ -40,7 +40,7 @@ fn names(directory: &Path) -> Vec<String> {
 }
 
 #[test]
-fn files_are_closed_at_their_size_and_the_oldest_go() {
+fn files_rotate_at_size_limit_and_oldest_are_deleted() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("deep/audit");
     let (mut files, last) = Files::open(&path, 1_000, 3).unwrap();
@@ -54,7 +54,7 @@ fn files_are_closed_at_their_size_and_the_oldest_go() {
         assert!(fs::metadata(path.join(name)).unwrap().len() <= 1_000 + LINE_BYTES);
     }
     drop(files);
-    // A smaller number of files is reached at once, and what is not ours stays.
+    // A lower file limit applies at once, and unrelated files are kept.
     fs::write(path.join("notes.txt"), "mine").unwrap();
     let (_, last) = Files::open(&path, 1_000, 1).unwrap();
     assert_eq!(last, Some(place(40)));
@@ -62,7 +62,7 @@ fn files_are_closed_at_their_size_and_the_oldest_go() {
 }
 
 #[test]
-fn a_line_that_was_cut_off_is_cut_away_and_the_last_record_is_found_behind_other_lines() {
+fn open_truncates_partial_line_and_finds_last_record() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
     let (mut files, _) = Files::open(path, 1_000_000, 3).unwrap();
@@ -84,13 +84,13 @@ fn a_line_that_was_cut_off_is_cut_away_and_the_last_record_is_found_behind_other
     files.append(&record_line(9)).unwrap();
     drop(files);
     assert_eq!(Files::open(path, 1_000_000, 3).unwrap().1, Some(place(9)));
-    // Where the newest file has no record yet, the one before has the last.
+    // If the newest file has no record yet, the last record comes from the previous file.
     fs::write(path.join("audit-00000002.jsonl"), "half a li").unwrap();
     assert_eq!(Files::open(path, 1_000_000, 3).unwrap().1, Some(place(9)));
 }
 
 #[test]
-fn lines_from_a_torn_page_on_are_cut_away() {
+fn open_truncates_at_torn_page() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
     let (mut files, _) = Files::open(path, 1_000_000, 3).unwrap();
@@ -129,7 +129,7 @@ fn a_refusal_is_a_line_of_json() {
     assert_eq!(line::position(&lines), None);
 }
 
-/// A mesh of one node, and what it takes to propose something.
+/// Starts a single-node mesh.
 pub(super) async fn mesh() -> (Handle, raft::testing::Disks) {
     let (handle, disks) = raft::testing::single().await.unwrap();
     let init = statemachine::InitMesh {
@@ -173,7 +173,7 @@ pub(super) fn kinds(lines: &[u8]) -> Vec<(String, u64)> {
 }
 
 #[tokio::test]
-async fn history_is_caught_up_with_and_a_fork_is_said() {
+async fn catch_up_reads_history_and_records_forks() {
     let (handle, _disks) = mesh().await;
     for _ in 0..3 {
         propose(&handle, note()).await;
@@ -184,11 +184,11 @@ async fn history_is_caught_up_with_and_a_fork_is_said() {
         range.map(|revision| ("record".to_owned(), revision)).collect()
     };
     assert_eq!(kinds(&lines), records(1..=4));
-    // Nothing twice.
+    // No record is written twice.
     lines.clear();
     assert!(!catch_up(&handle.view(), &mut last, &mut lines).unwrap());
     assert!(lines.is_empty());
-    // What comes live follows, what was missed is read, and what came twice is skipped.
+    // Live records are appended, missed ones are read from history, and duplicates are skipped.
     let mut units = handle.units();
     propose(&handle, note()).await;
     let unit = units.recv().await.unwrap();
@@ -200,12 +200,12 @@ async fn history_is_caught_up_with_and_a_fork_is_said() {
     assert!(!follow(&missed[1..], &mut last, &mut lines), "a revision is missing");
     assert!(
         !follow(&missed, &mut None, &mut Vec::new()),
-        "nothing is known of what was before"
+        "the previous record is unknown"
     );
     lines.clear();
     catch_up(&handle.view(), &mut last, &mut lines).unwrap();
     assert_eq!(kinds(&lines), records(6..=7));
-    // The history goes on elsewhere: lines of later revisions are of the one that was left.
+    // History continues on a new timeline, so lines with later revisions belong to the abandoned one.
     let recover = statemachine::RecoverMesh {
         mesh: raft::testing::identity(1).mesh,
         cluster: raft::testing::identity(1).cluster,
@@ -213,7 +213,7 @@ async fn history_is_caught_up_with_and_a_fork_is_said() {
     };
     propose(&handle, recover.into()).await;
     propose(&handle, note()).await;
-    let mut ahead = Some(Last {
+    let mut ahead = Some(LastRecord {
         position: Position {
             timeline: TimelineId(7),
             revision: Revision(9),
@@ -225,13 +225,13 @@ async fn history_is_caught_up_with_and_a_fork_is_said() {
     let mut expected = vec![("fork".to_owned(), 7)];
     expected.extend(records(8..=9));
     assert_eq!(kinds(&lines), expected);
-    // One that ended at the fork just goes on.
+    // Files that end at the fork continue without a fork line.
     lines.clear();
     catch_up(&handle.view(), &mut last, &mut lines).unwrap();
     assert_eq!(kinds(&lines), records(8..=9));
 }
 
-/// Signs the trail where it is and lets go of everything up to there. Answers the oldest revision that is kept.
+/// Signs a checkpoint at the head and compacts history up to it. Returns the oldest retained revision.
 async fn compact(handle: &Handle) -> Revision {
     let view = handle.view();
     let mesh = &view.state().mesh;
@@ -254,7 +254,7 @@ async fn compact(handle: &Handle) -> Revision {
 }
 
 #[tokio::test]
-async fn what_history_has_no_more_is_a_line_about_the_gap() {
+async fn compacted_revisions_produce_a_gap_line() {
     let (handle, _disks) = mesh().await;
     propose(&handle, note()).await;
     let (mut last, mut lines) = (None, Vec::new());
@@ -267,7 +267,7 @@ async fn what_history_has_no_more_is_a_line_about_the_gap() {
     }
     catch_up(&handle.view(), &mut last, &mut Vec::new()).unwrap();
     let oldest = compact(&handle).await;
-    assert_eq!(oldest, Revision(6), "everything up to the signature has to go");
+    assert_eq!(oldest, Revision(6), "history must be compacted up to the checkpoint");
     let head = handle.view().position().revision.0;
     let kept: Vec<(String, u64)> = (oldest.0..=head)
         .map(|revision| ("record".to_owned(), revision))
@@ -277,7 +277,7 @@ async fn what_history_has_no_more_is_a_line_about_the_gap() {
         expected.extend(kept.clone());
         expected
     };
-    // One that was away meanwhile, and one that begins with nothing: each says from where to where it knows of nothing.
+    // A writer that fell behind and a writer with empty files each record their own gap.
     for (after, mut last) in [(written.0, short), (0, None)] {
         lines.clear();
         assert!(!catch_up(&handle.view(), &mut last, &mut lines).unwrap());
@@ -288,12 +288,12 @@ async fn what_history_has_no_more_is_a_line_about_the_gap() {
             line,
             serde_json::json!({ "kind": "gap", "afterRevision": after, "nextRevision": oldest.0 })
         );
-        // It is said once.
+        // The gap is written only once.
         lines.clear();
         catch_up(&handle.view(), &mut last, &mut lines).unwrap();
         assert!(lines.is_empty());
     }
-    // One that had written up to the floor missed nothing, however much is gone.
+    // A writer that had reached the floor missed nothing, so it writes no gap.
     lines.clear();
     catch_up(&handle.view(), &mut last, &mut lines).unwrap();
     assert_eq!(kinds(&lines), kept);

@@ -1,4 +1,4 @@
-//! A certificate authority: made, and read back from its bundle and key.
+//! Creates a certificate authority, or loads one from its bundle and key.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime};
@@ -13,7 +13,7 @@ use x509_parser::prelude::FromDer;
 
 use super::{Error, files, serial};
 
-/// Certificates are valid from a little before they are made, for machines whose clocks differ.
+/// Certificates are backdated by this much to tolerate clock skew.
 pub(super) const BACKDATED: Duration = Duration::from_secs(300);
 
 const DAY: Duration = Duration::from_secs(86_400);
@@ -22,9 +22,9 @@ const DAY: Duration = Duration::from_secs(86_400);
 #[derive(Debug)]
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
-    /// Its own certificate's end of life: nothing it signs may outlive it.
+    /// Expiry of the CA's certificate. Certificates that it signs expire no later.
     not_after: SystemTime,
-    /// The earliest date of what it signs, since 1970.
+    /// Earliest `notBefore` of certificates that it signs, as time since 1970.
     not_before: Duration,
 }
 
@@ -37,7 +37,7 @@ pub struct NewAuthority {
     pub key: String,
 }
 
-/// Makes a CA for a mesh.
+/// Creates a CA for a mesh.
 pub fn create(mesh: &str, days: u32) -> Result<NewAuthority, Error> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(Error::crypto("making the CA's key"))?;
     let mut params = CertificateParams::default();
@@ -61,7 +61,7 @@ impl Authority {
         Self::from_pem(files::read(ca_file)?, files::read(key_file)?, ca_file, key_file)
     }
 
-    /// As [`Authority::load`], of what the files hold; the paths only name them in errors.
+    /// Like [`Authority::load`], but takes the file contents. The paths are used only in errors.
     pub fn from_pem(
         bundle: impl AsRef<[u8]>,
         key: impl AsRef<[u8]>,
@@ -94,9 +94,10 @@ impl Authority {
         ))
     }
 
-    /// Dates what it signs later than the certificate in a file, which is replaced: nodes refuse the keys of earlier
-    /// certificates, and this machine's clock may be behind. A file that holds none, or one that is not valid yet, does not
-    /// count.
+    /// Dates new certificates later than the one in `file`, which they replace.
+    ///
+    /// Nodes reject the keys of earlier certificates, and this machine's clock may be behind. The file is ignored if it
+    /// has no certificate, or if the certificate is not valid yet.
     #[must_use]
     pub fn replacing(mut self, file: &Path) -> Self {
         let chain = files::read(file).ok().and_then(|file| pem::certificates(&file).ok());
@@ -121,7 +122,7 @@ impl Authority {
     }
 }
 
-/// A distinguished name: for people, never for decisions.
+/// Builds a distinguished name. It is for display only and never used for authorization.
 pub(super) fn name(common: &str, organization: &str) -> DistinguishedName {
     let mut name = DistinguishedName::new();
     name.push(DnType::OrganizationName, organization);
@@ -129,12 +130,12 @@ pub(super) fn name(common: &str, organization: &str) -> DistinguishedName {
     name
 }
 
-/// Sets from when and until when a certificate is valid: `days`, within `limits`.
+/// Sets a certificate's validity period to `days`, clamped to `limits`.
 fn validity(params: &mut CertificateParams, days: u32, limits: Option<(Duration, SystemTime)>) -> Result<(), Error> {
     let now = SystemTime::now();
     let since_1970 = |time: SystemTime| {
         time.duration_since(SystemTime::UNIX_EPOCH)
-            .map_err(|_| Error::Invalid("this machine's clock stands before 1970".to_owned()))
+            .map_err(|_| Error::Invalid("the system clock is set before 1970".to_owned()))
     };
     let (mut begin, mut end) = (Duration::ZERO, now + DAY * days);
     if let Some((not_before, limit)) = limits {

@@ -20,7 +20,7 @@ use crate::printing::eprintln;
 /// Certificates, signing keys and tokens.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Make a certificate authority for a mesh.
+    /// Create a certificate authority for a mesh.
     Ca {
         /// The mesh's id.
         #[arg(long)]
@@ -34,7 +34,7 @@ pub enum Command {
     },
     /// Issue a node's certificate and key.
     Node {
-        /// The authority that signs.
+        /// The signing CA.
         #[command(flatten)]
         ca: CaFiles,
         /// The mesh's id.
@@ -43,10 +43,10 @@ pub enum Command {
         /// The cluster's id.
         #[arg(long)]
         cluster: String,
-        /// The node's number.
+        /// The node's id.
         #[arg(long, value_parser = clap::value_parser!(u64).range(1..1 << 53))]
         node: u64,
-        /// A host name or IP address under which the node is reached. Repeat for more.
+        /// A host name or IP address of the node. May be repeated.
         #[arg(long = "host", required = true)]
         hosts: Vec<String>,
         /// Directory for the output files.
@@ -58,22 +58,22 @@ pub enum Command {
     },
     /// Issue a client's certificate and key.
     Client(ClientArgs),
-    /// Issue a certificate anew for the same key, identity and names.
+    /// Renew a certificate with the same key, identity and host names.
     Renew {
-        /// The authority that signs.
+        /// The signing CA.
         #[command(flatten)]
         ca: CaFiles,
         /// The certificate to renew; it is replaced. With `-`, the new one goes to standard output.
         #[arg(long, value_parser = input_file())]
         cert: PathBuf,
-        /// Its private key; it stays.
+        /// The certificate's private key. It is not changed.
         #[arg(long, value_parser = secret_file())]
         key: PathBuf,
         /// Days until it expires; never later than the CA.
         #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=36_500))]
         days: u32,
     },
-    /// Make a key to sign tokens with; nodes get its public half in `auth.key_files`.
+    /// Create a token signing key. List its public key in the nodes' `auth.key_files`.
     JwtKey {
         /// Directory for the output files.
         #[command(flatten)]
@@ -90,7 +90,7 @@ pub enum Command {
 /// Arguments of `certs client`.
 #[derive(Debug, Args)]
 pub struct ClientArgs {
-    /// The authority that signs.
+    /// The signing CA.
     #[command(flatten)]
     ca: CaFiles,
     /// The mesh's id.
@@ -99,8 +99,8 @@ pub struct ClientArgs {
     /// The client's name.
     #[arg(long, required_unless_present_any = ["peer", "service"])]
     name: Option<String>,
-    /// The id of the peer whose certificate it is: with `[[auth.binding]]` of `mesh.peer` it heartbeats and
-    /// acknowledges as that peer.
+    /// Issue the certificate for the peer with this id. With an `[[auth.binding]]` of `mesh.peer`, it can heartbeat and
+    /// acknowledge as that peer.
     #[arg(long, conflicts_with = "name")]
     peer: Option<String>,
     /// The service whose processes share the certificate. With an `[[auth.binding]]` of `mesh.join`, they join it as peers.
@@ -143,7 +143,7 @@ pub struct WitnessArgs {
     /// The mesh's id.
     #[arg(long)]
     mesh: String,
-    /// A host name or IP address under which the witness is reached. Repeat for more.
+    /// A host name or IP address of the witness. May be repeated.
     #[arg(long = "host", required = true)]
     hosts: Vec<String>,
     #[command(flatten)]
@@ -175,18 +175,18 @@ pub struct AttestArgs {
     /// The file to write; `-` is standard output.
     #[arg(long, value_parser = output_path())]
     out: PathBuf,
-    /// Replace the file if it is there.
+    /// Overwrite the file if it exists.
     #[arg(long)]
     force: bool,
 }
 
-/// Where a certificate and its key go: `<out>.crt` and `<out>.key`.
+/// The output files for a certificate and its key: `<out>.crt` and `<out>.key`.
 #[derive(Debug, Args)]
 pub struct Output {
     /// Path without extension: `.crt` (or `.pub`) and `.key` are appended. `-` writes both to standard output, the key last.
     #[arg(long, value_parser = output_path())]
     out: PathBuf,
-    /// Replace files that are there.
+    /// Overwrite existing files.
     #[arg(long)]
     force: bool,
 }
@@ -194,7 +194,7 @@ pub struct Output {
 /// The CA that signs.
 #[derive(Debug, Args)]
 pub struct CaFiles {
-    /// The CA's certificate, PEM; in a bundle, the one the key belongs to signs.
+    /// The CA's certificate, PEM. If it is a bundle, the certificate that matches --ca-key is used.
     #[arg(long = "ca", value_parser = input_file())]
     ca: PathBuf,
     /// The CA's private key, PEM.
@@ -202,7 +202,7 @@ pub struct CaFiles {
     ca_key: PathBuf,
 }
 
-/// What goes into a token.
+/// Arguments of `certs token`.
 #[derive(Debug, Args)]
 pub struct TokenArgs {
     /// The signing key: made by `certs jwt-key`, or any P-256, Ed25519 or RSA key in PEM.
@@ -211,10 +211,10 @@ pub struct TokenArgs {
     /// The mesh's id: the token's audience.
     #[arg(long)]
     mesh: String,
-    /// Whose token it is.
+    /// The token's subject: the principal that it authenticates.
     #[arg(long, required_unless_present_any = ["peer", "service"])]
     subject: Option<String>,
-    /// The id of the peer whose token it is. The token holds `mesh.peer` and every `--scope`. Without
+    /// Issue the token for the peer with this id. The token holds `mesh.peer` and every `--scope`. Without
     /// `--own-shards-only` it also holds `mesh.observe`, which reads all records and the audit trail.
     #[arg(long, conflicts_with = "subject")]
     peer: Option<String>,
@@ -227,19 +227,19 @@ pub struct TokenArgs {
     /// `mesh.read`, `mesh.observe`, `mesh.operate`, `mesh.admin` or, for a peer, `mesh.peer`. Repeat for more.
     #[arg(long = "scope", required_unless_present_any = ["peer", "service"])]
     scopes: Vec<String>,
-    /// How long it is good for, such as 1h30m or 30d.
+    /// The token's lifetime, such as 1h30m or 30d.
     #[arg(long, default_value = "12h", value_parser = token::parse_ttl)]
     ttl: Duration,
     /// The issuer, as in the nodes' `auth.issuer`.
     #[arg(long, default_value = "meshkit")]
     issuer: String,
-    /// The key's id, where the nodes know keys from a JWKS file.
+    /// The key id (`kid`). Needed if the nodes read their keys from a JWKS file.
     #[arg(long, default_value = "")]
     key_id: String,
-    /// The file to write, readable by its owner alone; `-` is standard output.
+    /// The file to write, readable only by its owner; `-` is standard output.
     #[arg(long, value_parser = output_path())]
     out: PathBuf,
-    /// Replace the file if it is there.
+    /// Overwrite the file if it exists.
     #[arg(long)]
     force: bool,
 }
@@ -279,7 +279,7 @@ impl TokenArgs {
     }
 }
 
-/// Does what was asked; answers the files written.
+/// Runs a `certs` subcommand. Returns the files that it wrote.
 pub fn run(command: &Command) -> Result<Vec<PathBuf>, Error> {
     match command {
         Command::Ca { mesh, output, days } => {
@@ -343,7 +343,7 @@ fn id<'t>(what: &str, text: &'t str) -> Result<&'t str, Error> {
         return Ok(text);
     }
     Err(Error::Invalid(format!(
-        "{text:?} is no {what} id: lower-case letters, digits, `.`, `_`, `-`; the first and last a letter or digit"
+        "{text:?} is not a valid {what} id: use a-z, 0-9, `.`, `_` and `-`, and start and end with a letter or digit"
     )))
 }
 
@@ -368,7 +368,7 @@ impl Output {
             );
         }
         let (public_file, key_file) = (with(&self.out, extension), with(&self.out, "key"));
-        // Both or neither: a new certificate beside an old key helps nobody.
+        // Write both files or neither: a new certificate is useless with the old key.
         for file in [&public_file, &key_file] {
             if !self.force && file.symlink_metadata().is_ok() {
                 return Err(Error::Exists(file.clone()));

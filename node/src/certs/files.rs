@@ -10,12 +10,12 @@ use rcgen::KeyPair;
 
 use super::Error;
 
-/// Who may read a file.
+/// The permissions of a written file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Secrecy {
-    /// Its owner alone: mode 0600.
+    /// Readable only by its owner: mode 0600.
     Secret,
-    /// Everybody: mode 0644.
+    /// Readable by all users: mode 0644.
     Public,
 }
 
@@ -28,11 +28,11 @@ impl Secrecy {
     }
 }
 
-/// Writes a file whole or not at all, and durably: beside it, synced, then renamed. `-` is standard output. Returns the files
-/// that were written.
+/// Writes a file atomically and durably: writes a temporary file, syncs it, and renames it. `-` is standard output.
+/// Returns the files that were written.
 ///
 /// # Errors
-/// [`Error::Exists`] when the file is there and `force` is not given.
+/// [`Error::Exists`] if the file exists and `force` is false.
 pub fn write(path: &Path, content: &[u8], secrecy: Secrecy, force: bool) -> Result<Vec<PathBuf>, Error> {
     let failed = |source| Error::File {
         path: path.to_owned(),
@@ -48,15 +48,15 @@ pub fn write(path: &Path, content: &[u8], secrecy: Secrecy, force: bool) -> Resu
     Ok(vec![path.to_owned()])
 }
 
-/// Replaces a file as [`write`] does, whatever was there.
+/// Writes a file as [`write`] does, overwriting any existing one.
 pub fn replace(path: &Path, content: &[u8], secrecy: Secrecy) -> std::io::Result<()> {
     let directory = match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         Some(_) | None => Path::new("."),
     };
-    let beside = beside(path);
-    // Left over from a writer that was killed; the mode of an existing file would stay as it was.
-    match std::fs::remove_file(&beside) {
+    let temporary = temporary(path);
+    // Remove the temporary file of a killed writer, because an existing file would keep its mode.
+    match std::fs::remove_file(&temporary) {
         Ok(()) => {}
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
         Err(error) => return Err(error),
@@ -65,20 +65,20 @@ pub fn replace(path: &Path, content: &[u8], secrecy: Secrecy) -> std::io::Result
         .write(true)
         .create_new(true)
         .mode(secrecy.mode())
-        .open(&beside)?;
+        .open(&temporary)?;
     let replaced = file
         .write_all(content)
         .and_then(|()| file.sync_all())
-        .and_then(|()| std::fs::rename(&beside, path));
+        .and_then(|()| std::fs::rename(&temporary, path));
     if let Err(error) = replaced {
-        // Half a file is of no use to anybody; on a full disk it would even be in the way.
-        std::fs::remove_file(&beside).ok();
+        // Remove the partial file: it is useless, and takes space on a full disk.
+        std::fs::remove_file(&temporary).ok();
         return Err(error);
     }
     File::open(directory)?.sync_all()
 }
 
-fn beside(path: &Path) -> PathBuf {
+fn temporary(path: &Path) -> PathBuf {
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(".new");
     path.with_file_name(name)
@@ -92,7 +92,7 @@ pub fn read(path: &Path) -> Result<Vec<u8>, Error> {
     })
 }
 
-/// The private key in the PEM file `file`; the path only names it in errors.
+/// Parses the private key in the PEM data `file`. The path is used only in errors.
 pub fn key(file: &[u8], path: &Path) -> Result<KeyPair, Error> {
     let content = |detail: String| Error::Content {
         path: path.to_owned(),

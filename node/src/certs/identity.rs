@@ -11,7 +11,7 @@ use x509_parser::prelude::FromDer;
 
 use crate::config::check::is_id;
 
-/// Who somebody is to a mesh.
+/// The identity that a certificate proves within a mesh.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Identity {
     /// `spiffe://<mesh>/cluster/<cluster>/node/<node>`
@@ -75,14 +75,14 @@ impl Identity {
         }
     }
 
-    /// Reads a SPIFFE id of one of these forms; `None` for anything else.
+    /// Parses a SPIFFE id of one of these forms. Returns `None` for anything else.
     pub fn parse(uri: &str) -> Option<Self> {
         let mut parts = uri.strip_prefix("spiffe://")?.split('/');
         let mesh = parts.next().filter(|mesh| is_id(mesh))?.to_owned();
         let identity = match (parts.next()?, parts.next(), parts.next(), parts.next()) {
             ("cluster", Some(cluster), Some("node"), Some(node)) if is_id(cluster) => {
                 let number = node.parse::<u64>().ok().filter(|&number| number > 0)?;
-                // One identity, one spelling: no sign, no leading zero.
+                // Accept only the canonical spelling: no sign and no leading zero.
                 if number.to_string() != node {
                     return None;
                 }
@@ -111,20 +111,19 @@ impl Identity {
     }
 }
 
-/// The SPIFFE id of a certificate (DER).
+/// Returns the SPIFFE id of a certificate (DER).
 ///
 /// # Errors
-/// When it is no certificate, or carries none or more than one URI: an identity that could be
-/// read in two ways is none.
+/// The data is not a certificate, or it does not have exactly one URI. An ambiguous identity is rejected.
 pub fn of_certificate(der: &[u8]) -> Result<String, String> {
     let (rest, certificate) = X509Certificate::from_der(der).map_err(|error| format!("not a certificate: {error}"))?;
     if !rest.is_empty() {
-        return Err("bytes follow the certificate".to_owned());
+        return Err("trailing bytes after the certificate".to_owned());
     }
     of_parsed(&certificate)
 }
 
-/// As [`of_certificate`], of one that is parsed already.
+/// Like [`of_certificate`], for a parsed certificate.
 pub(super) fn of_parsed(certificate: &X509Certificate<'_>) -> Result<String, String> {
     let names = certificate
         .subject_alternative_name()
@@ -147,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn identities_are_read_back_as_they_are_written() {
+    fn identities_round_trip() {
         for identity in [
             Identity::Witness { mesh: "m".into() },
             Identity::Node {
@@ -169,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn anything_else_is_nobody() {
+    fn malformed_spiffe_ids_are_rejected() {
         for uri in [
             "",
             "spiffe://",

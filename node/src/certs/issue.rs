@@ -26,8 +26,7 @@ pub struct Issued {
     pub key: String,
 }
 
-/// Issues a certificate with a new key for `identity`, who is reached under `hosts` (names or
-/// IP addresses; empty for a client).
+/// Issues a certificate with a new key for `identity`. `hosts` are its host names or IP addresses, empty for a client.
 pub fn issue(ca: &Authority, identity: &Identity, hosts: &[String], days: u32) -> Result<Issued, Error> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(Error::crypto("making a key"))?;
     let mut names = vec![uri(&identity.to_string())?];
@@ -41,7 +40,7 @@ pub fn issue(ca: &Authority, identity: &Identity, hosts: &[String], days: u32) -
     })
 }
 
-/// Issues a certificate anew: same identity, same names, same key, later end.
+/// Renews a certificate: the identity, names and key stay the same, and the expiry moves.
 pub fn renew(ca: &Authority, cert_file: &Path, key_file: &Path, days: u32) -> Result<String, Error> {
     let content = |path: &Path, detail: String| Error::Content {
         path: path.to_owned(),
@@ -61,7 +60,7 @@ pub fn renew(ca: &Authority, cert_file: &Path, key_file: &Path, days: u32) -> Re
     }
     let spiffe = identity::of_parsed(&old).map_err(|detail| content(cert_file, detail))?;
     let identity =
-        Identity::parse(&spiffe).ok_or_else(|| content(cert_file, format!("{spiffe} is no identity of a mesh")))?;
+        Identity::parse(&spiffe).ok_or_else(|| content(cert_file, format!("{spiffe} is not a MeshKit identity")))?;
     let mut names = Vec::new();
     let old_names = old
         .subject_alternative_name()
@@ -71,9 +70,9 @@ pub fn renew(ca: &Authority, cert_file: &Path, key_file: &Path, days: u32) -> Re
             GeneralName::URI(text) => uri(text)?,
             GeneralName::DNSName(text) => host_name(text)?,
             GeneralName::IPAddress(bytes) => SanType::IpAddress(
-                ip(bytes).ok_or_else(|| content(cert_file, "an IP address of odd length".to_owned()))?,
+                ip(bytes).ok_or_else(|| content(cert_file, "invalid IP address length".to_owned()))?,
             ),
-            other => return Err(content(cert_file, format!("a name of a kind we do not issue: {other}"))),
+            other => return Err(content(cert_file, format!("unsupported subject alternative name: {other}"))),
         });
     }
     ca.sign(params(&identity, names), &key, days)
@@ -90,7 +89,7 @@ fn params(identity: &Identity, names: Vec<SanType>) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = authority::name(&common, mesh);
     params.subject_alt_names = names;
-    // Said outright, and it makes the subject's key identifier appear.
+    // The explicit value also makes `rcgen` add the subject key identifier.
     params.is_ca = IsCa::ExplicitNoCa;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];

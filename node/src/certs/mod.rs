@@ -1,9 +1,8 @@
-//! Certificates, keys and tokens, made offline by whoever holds the CA's key.
+//! Offline creation of certificates, keys and tokens.
 //!
-//! A *node* certificate says which node of which cluster of which mesh somebody is; a *client*
-//! certificate names a client of the mesh. Both are ECDSA P-256, good as server and as client,
-//! and carry the identity as a SPIFFE id. A *token* is a JWT signed with a key that the nodes
-//! know the public half of. Nothing here talks to a network or to a running node.
+//! A *node* certificate names a mesh, a cluster and a node. A *client* certificate names a client of the mesh. Both are
+//! ECDSA P-256, valid for server and client authentication, and carry the identity as a SPIFFE id. A *token* is a JWT
+//! whose public key is configured on the nodes. This module never uses the network or a running node.
 
 pub mod authority;
 pub mod command;
@@ -16,37 +15,37 @@ pub mod token;
 
 use std::path::PathBuf;
 
-/// Why a certificate, key or token could not be made.
+/// An error while creating a certificate, key or token.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A file is there already.
+    /// The output file already exists.
     #[error("{} exists already; --force replaces it", .0.display())]
     Exists(PathBuf),
     /// A file could not be read or written.
     #[error("{}: {source}", path.display())]
     File {
-        /// Which.
+        /// The file's path.
         path: PathBuf,
-        /// What the operating system said.
+        /// The I/O error.
         source: std::io::Error,
     },
-    /// A file does not hold what it should.
+    /// A file has invalid content.
     #[error("{}: {detail}", path.display())]
     Content {
-        /// Which.
+        /// The file's path.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The problem with the content.
         detail: String,
     },
-    /// What was asked for makes no sense.
+    /// An argument is invalid.
     #[error("{0}")]
     Invalid(String),
-    /// The cryptography refused.
+    /// A cryptographic operation failed.
     #[error("{doing}: {detail}")]
     Crypto {
-        /// What was being done.
+        /// The operation.
         doing: &'static str,
-        /// What it said.
+        /// The library's error message.
         detail: String,
     },
 }

@@ -29,7 +29,7 @@ fn der(file: &Path) -> Vec<u8> {
 }
 
 #[test]
-fn a_node_certificate_says_all_that_strict_verifiers_ask_for() {
+fn node_certificate_has_extensions_that_strict_verifiers_require() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     certs(dir, "ca --mesh m --out DIR/ca").unwrap();
@@ -79,7 +79,7 @@ fn a_node_certificate_says_all_that_strict_verifiers_ask_for() {
 }
 
 #[test]
-fn nothing_is_overwritten_unasked_and_pairs_stay_pairs() {
+fn overwriting_either_file_of_a_pair_requires_force() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     certs(dir, "ca --mesh m --out DIR/ca").unwrap();
@@ -92,7 +92,7 @@ fn nothing_is_overwritten_unasked_and_pairs_stay_pairs() {
     assert_ne!(std::fs::read(dir.join("ca.key")).unwrap(), before);
 }
 
-/// Nodes refuse keys of earlier certificates, and the clock of the machine with the CA's key may be behind.
+/// Nodes reject the keys of earlier certificates, and the clock of the CA's machine may be behind.
 #[test]
 fn a_certificate_is_dated_later_than_the_one_that_it_replaces() {
     let dir = tempfile::tempdir().unwrap();
@@ -168,7 +168,7 @@ fn renewing_keeps_identity_names_and_key_and_finds_its_ca_in_a_bundle() {
 }
 
 #[test]
-fn names_that_are_none_are_refused() {
+fn invalid_ids_and_host_names_are_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     assert!(matches!(certs(dir, "ca --mesh M --out DIR/ca"), Err(Error::Invalid(_))));
@@ -182,7 +182,7 @@ fn names_that_are_none_are_refused() {
 }
 
 #[test]
-fn a_token_is_signed_for_one_mesh_and_written_for_its_owner_alone() {
+fn token_is_signed_for_one_mesh_and_readable_only_by_owner() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     certs(dir, "jwt-key --out DIR/jwt").unwrap();

@@ -16,7 +16,7 @@ use super::{Error, files};
 /// All scopes. Each of the first four includes those before it.
 pub const SCOPES: [&str; 6] = ["mesh.read", "mesh.observe", "mesh.operate", "mesh.admin", PEER, JOIN];
 
-/// To speak as the peer that the subject names.
+/// The scope to act as the peer that the subject names.
 pub const PEER: &str = "mesh.peer";
 
 /// The scope that joins peers to the service that the subject names.
@@ -25,13 +25,13 @@ pub const JOIN: &str = "mesh.join";
 /// A new key to sign tokens with, PEM.
 #[derive(Debug)]
 pub struct NewKey {
-    /// The private half: whoever has it is everybody.
+    /// The private key. It can sign a token for any subject and scope.
     pub private: String,
-    /// The public half, for `auth.key_files`.
+    /// The public key, for `auth.key_files`.
     pub public: String,
 }
 
-/// Makes a signing key.
+/// Creates a signing key.
 pub fn new_key() -> Result<NewKey, Error> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(Error::crypto("making a signing key"))?;
     Ok(NewKey {
@@ -40,20 +40,20 @@ pub fn new_key() -> Result<NewKey, Error> {
     })
 }
 
-/// What a token says.
+/// The claims of a token.
 #[derive(Clone, Debug)]
 pub struct Claims {
-    /// Whose it is.
+    /// `sub`: the principal.
     pub subject: String,
     /// Space-separated scopes.
     pub scopes: Vec<String>,
-    /// How long it is good for.
+    /// The token's lifetime.
     pub ttl: Duration,
-    /// `iss`: as the nodes' `auth.issuer`.
+    /// `iss`: must match the nodes' `auth.issuer`.
     pub issuer: String,
     /// `aud`: the mesh's id.
     pub mesh: String,
-    /// `kid`: as in the nodes' JWKS file. Empty: left out.
+    /// `kid`: the key's id in the nodes' JWKS file. Omitted if empty.
     pub key_id: String,
 }
 
@@ -103,7 +103,7 @@ struct Body<'c> {
 /// Signs a token with the private key in `key_file`.
 pub fn sign(key_file: &Path, claims: &Claims) -> Result<String, Error> {
     if claims.subject.is_empty() || claims.subject.len() > 256 {
-        return Err(Error::Invalid("a subject has 1 to 256 bytes".to_owned()));
+        return Err(Error::Invalid("the subject must be 1 to 256 bytes long".to_owned()));
     }
     let scopes: BTreeSet<&str> = claims.scopes.iter().map(String::as_str).collect();
     if let Some(unknown) = scopes.iter().find(|scope| !SCOPES.contains(scope)) {
@@ -121,7 +121,7 @@ pub fn sign(key_file: &Path, claims: &Claims) -> Result<String, Error> {
     }
     if scopes.contains(PEER) && !matches!(identity, Some(Identity::Peer { .. })) {
         return Err(Error::Invalid(format!(
-            "{PEER} is for peers alone: the subject has to be spiffe://{}/peer/ID (`--peer ID`)",
+            "cannot grant {PEER}: the subject is not spiffe://{}/peer/ID. Use `--peer ID`",
             claims.mesh
         )));
     }
@@ -178,7 +178,7 @@ pub(super) fn signing_key(key_file: &Path) -> Result<(Algorithm, EncodingKey), E
 /// Returns the time in seconds since 1970.
 pub(super) fn now_s() -> Result<u64, Error> {
     let now = SystemTime::UNIX_EPOCH.elapsed().map(|since| since.as_secs());
-    now.map_err(|_| Error::Invalid("this machine's clock stands before 1970".to_owned()))
+    now.map_err(|_| Error::Invalid("the system clock is set before 1970".to_owned()))
 }
 
 /// Reads a duration such as `90s`, `15m`, `12h` or `30d`.

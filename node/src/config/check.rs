@@ -1,4 +1,4 @@
-//! What one key's range cannot say: ids, addresses and keys that have to fit each other.
+//! Validation beyond the range of a single key: ids, addresses, and constraints between keys.
 
 use std::collections::BTreeSet;
 
@@ -73,7 +73,7 @@ pub(super) fn raft(raft: &Raft, entries: &Entries<'_>, problems: &mut Problems) 
         let place = entries.place_of("election_timeout_max_ms");
         problems.add(
             &place,
-            "`election_timeout_max_ms` has to be more than `election_timeout_min_ms`",
+            "`election_timeout_max_ms` must be more than `election_timeout_min_ms`",
             None,
         );
     }
@@ -135,20 +135,21 @@ fn principal(binding: &AuthBinding) -> &str {
     }
 }
 
-/// What one section says of another: bindings are of names of this mesh. `bindings` are the places of theirs.
+/// Checks constraints between sections: bindings must name identities of this mesh. `bindings` has the location of each
+/// binding.
 pub(super) fn across(config: &Config, bindings: &[Place], problems: &mut Problems) {
     for (at, binding) in config.auth.binding.0.iter().enumerate() {
         let place = bindings.get(at).unwrap_or(&Place::Nowhere);
         if let Err(why) = api_server::Binding::check_pattern(&config.mesh.id, &binding.spiffe) {
-            let help = format!("like \"spiffe://{}/client/*\"", config.mesh.id);
+            let help = format!("for example \"spiffe://{}/client/*\"", config.mesh.id);
             problems.add(place, format!("`spiffe`: {:?} {why}", binding.spiffe), Some(help));
             continue;
         }
         for (scope, kind) in [("mesh.peer", "peer"), ("mesh.join", "service")] {
             if !grants_only_to(&config.mesh.id, binding, scope, kind) {
                 let named = principal(binding);
-                let why = format!("`scopes`: `{scope}` is for {kind}s alone, and {named:?} is no {kind} of this mesh");
-                let help = format!("like \"spiffe://{}/{kind}/*\", without a subject", config.mesh.id);
+                let why = format!("`scopes`: `{scope}` is only for {kind}s, and {named:?} is not a {kind} of this mesh");
+                let help = format!("for example \"spiffe://{}/{kind}/*\", without a subject", config.mesh.id);
                 problems.add(place, why, Some(help));
             }
         }
@@ -183,7 +184,7 @@ pub(super) fn telemetry(telemetry: &Telemetry, entries: &Entries<'_>, problems: 
         .metrics_listen
         .is_some_and(|address| !address.ip().is_loopback())
     {
-        let help = "metrics without TLS may only be had on this machine; use /metrics on the API port".to_owned();
+        let help = "this listener has no TLS; scrape from other hosts at /metrics on the API port".to_owned();
         problems.add(
             &entries.place_of("metrics_listen"),
             "`metrics_listen` is not a loopback address",
@@ -191,16 +192,16 @@ pub(super) fn telemetry(telemetry: &Telemetry, entries: &Entries<'_>, problems: 
         );
     }
     let collector = telemetry.otlp_endpoint.as_deref();
-    let is_one = |endpoint: &str| {
+    let is_http_address = |endpoint: &str| {
         endpoint
             .strip_prefix("http://")
             .is_some_and(|at| host_and_port(at).is_ok())
     };
-    if collector.is_some_and(|endpoint| !is_one(endpoint)) {
+    if collector.is_some_and(|endpoint| !is_http_address(endpoint)) {
         problems.add(
             &entries.place_of("otlp_endpoint"),
             "`otlp_endpoint` is not `http://host:port`",
-            Some("a collector on this machine can send traces on over TLS".to_owned()),
+            Some("to export over TLS, forward through a collector on this machine".to_owned()),
         );
     }
 }
@@ -229,8 +230,8 @@ fn check_id(key: &str, id: &str, entries: &Entries<'_>, problems: &mut Problems)
     }
     let meant = id.trim().to_ascii_lowercase();
     let help = match is_id(&meant) {
-        true => format!("ids are lower-case and have no blanks: write {meant:?}"),
-        false => "use a-z, 0-9, `.`, `_` and `-`; the first and last a letter or digit".to_owned(),
+        true => format!("ids are lower-case and have no spaces: write {meant:?}"),
+        false => "use a-z, 0-9, `.`, `_` and `-`, and start and end with a letter or digit".to_owned(),
     };
     problems.add(
         &entries.place_of(key),
@@ -239,7 +240,7 @@ fn check_id(key: &str, id: &str, entries: &Entries<'_>, problems: &mut Problems)
     );
 }
 
-/// Whether `text` is an id: `[a-z0-9]([a-z0-9._-]{0,62}[a-z0-9])?`.
+/// Returns true if `text` is an id: `[a-z0-9]([a-z0-9._-]{0,62}[a-z0-9])?`.
 pub fn is_id(text: &str) -> bool {
     let inner = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit();
     let bytes = text.as_bytes();
@@ -257,7 +258,7 @@ pub(super) fn bracketed(address: &str) -> String {
     }
 }
 
-/// Splits `host:port`; IPv6 hosts stand in brackets.
+/// Splits `host:port`. IPv6 hosts are in brackets.
 pub fn host_and_port(address: &str) -> Result<(&str, u16), String> {
     let wrong = || format!("{address:?} is not `host:port`");
     let (host, port) = address.rsplit_once(':').ok_or_else(wrong)?;

@@ -1,4 +1,4 @@
-//! The file and the environment as one set of sections and keys, each knowing where it was said.
+//! Merges the file and the environment into one set of sections and keys, and tracks the source of each value.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -11,19 +11,19 @@ use super::value::kind;
 /// Environment variables of this form override a key: `MESHKIT_<SECTION>__<KEY>`.
 pub const ENV_PREFIX: &str = "MESHKIT_";
 
-/// Where something was said.
+/// The source location of a key or value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Place {
     /// A range of bytes of the file.
     File(Range<usize>),
     /// An environment variable.
     Env(String),
-    /// Nowhere: it is missing from a section that the file does not have.
+    /// No location: the key belongs to a section that the file does not have.
     Nowhere,
 }
 
 impl Place {
-    /// The place of a part of a value: its own range in a file, else the whole's place.
+    /// Returns the location of a part of this value: `span` in a file, otherwise this location.
     pub fn of(&self, span: Range<usize>) -> Self {
         match self {
             Self::File(_) => Self::File(span),
@@ -33,23 +33,23 @@ impl Place {
     }
 }
 
-/// One thing that is wrong with the configuration.
+/// One configuration error.
 #[derive(Clone, Debug)]
 pub struct Problem {
-    /// Where it is.
+    /// The location of the error.
     pub place: Place,
-    /// What is wrong.
+    /// The error message.
     pub message: String,
-    /// What to do about it.
+    /// A hint for fixing it.
     pub help: Option<String>,
 }
 
-/// What was found wrong so far. All of it is reported at once.
+/// The errors found so far. They are all reported together.
 #[derive(Debug, Default)]
 pub struct Problems(pub Vec<Problem>);
 
 impl Problems {
-    /// Notes a problem.
+    /// Records an error.
     pub fn add(&mut self, place: &Place, message: impl Into<String>, help: Option<String>) {
         self.0.push(Problem {
             place: place.clone(),
@@ -59,17 +59,17 @@ impl Problems {
     }
 }
 
-/// A value and where it was found.
+/// A value with its source location.
 #[derive(Debug)]
-pub struct Found<'d> {
+pub struct LocatedValue<'d> {
     /// The value as parsed.
     pub value: &'d DeValue<'d>,
-    /// Where it stands.
+    /// Its location.
     pub place: Place,
 }
 
-impl Found<'_> {
-    /// The name under which an element of this value is reported as incomplete.
+impl LocatedValue<'_> {
+    /// Returns the name that error messages use for an element of this value.
     pub fn path(&self) -> &'static str {
         "this entry"
     }
@@ -82,7 +82,7 @@ pub struct FormerKey {
     pub section: &'static str,
     /// The name that files and variables of earlier releases use.
     pub former: &'static str,
-    /// The name since.
+    /// The current name.
     pub since: &'static str,
 }
 
@@ -91,16 +91,16 @@ pub struct FormerKey {
 pub struct Entries<'d> {
     /// The section's name, for messages.
     name: String,
-    /// Where the section begins.
+    /// The location of the section's header.
     place: Place,
-    keys: BTreeMap<String, (Place, Found<'d>)>,
+    keys: BTreeMap<String, (Place, LocatedValue<'d>)>,
 }
 
 impl<'d> Entries<'d> {
-    /// The entries of a table of the file.
+    /// Returns the entries of a table in the file.
     pub fn of_table(name: &str, table: &'d DeTable<'d>, place: Place) -> Self {
         let keys = table.iter().map(|(key, value)| {
-            let found = Found {
+            let found = LocatedValue {
                 value: value.get_ref(),
                 place: place.of(value.span()),
             };
@@ -113,7 +113,7 @@ impl<'d> Entries<'d> {
         }
     }
 
-    /// A section that nobody wrote.
+    /// Returns the empty entries of a section that the file does not have.
     pub fn absent(name: &str) -> Self {
         Self {
             name: name.to_owned(),
@@ -122,7 +122,7 @@ impl<'d> Entries<'d> {
         }
     }
 
-    /// Puts keys that are given by a former name under the name since.
+    /// Moves keys that use a former name to their current name.
     fn rename(&mut self, former: &[FormerKey], problems: &mut Problems) {
         for FormerKey { former, since, .. } in former {
             let Some((place, found)) = self.keys.remove(*former) else {
@@ -132,7 +132,7 @@ impl<'d> Entries<'d> {
                 let help = Some(format!("remove `{former}`"));
                 problems.add(
                     &place,
-                    format!("`{former}` is the former name of `{since}`, which is given as well"),
+                    format!("`{former}` is the former name of `{since}`, which is also set"),
                     help,
                 );
             } else {
@@ -142,14 +142,14 @@ impl<'d> Entries<'d> {
     }
 
     fn set(&mut self, key: String, place: Place, value: &'d DeValue<'d>) {
-        let found = Found {
+        let found = LocatedValue {
             value,
             place: place.clone(),
         };
         self.keys.insert(key, (place, found));
     }
 
-    /// Notes every key that is not in `known`, with the nearest one that is.
+    /// Records an error for every key that is not in `known`, and suggests the nearest known key.
     pub fn refuse_unknown(&self, known: &[&str], problems: &mut Problems) {
         for (key, (place, _)) in &self.keys {
             if !known.contains(&key.as_str()) {
@@ -162,7 +162,8 @@ impl<'d> Entries<'d> {
         }
     }
 
-    /// Reads one key; `None` when it was not given or is wrong, which is then noted.
+    /// Reads one key. Returns `None` if it is absent or invalid. Records an error if it is invalid, or required and
+    /// absent.
     pub fn read<T: Setting>(&self, key: &str, rule: &Rule, problems: &mut Problems) -> Option<T> {
         let Some((_, found)) = self.keys.get(key) else {
             if rule.required {
@@ -179,7 +180,7 @@ impl<'d> Entries<'d> {
         }
     }
 
-    /// Where a key stands, or its section where the key was not given.
+    /// Returns the location of a key, or of its section if the key is absent.
     pub fn place_of(&self, key: &str) -> Place {
         self.keys
             .get(key)
@@ -200,12 +201,12 @@ struct Variable {
 #[derive(Debug, Default)]
 pub struct Overrides(Vec<Variable>);
 
-/// The overrides with their values read: section, key, variable and value.
+/// The overrides with their parsed values.
 #[derive(Debug)]
 pub struct Values<'o>(Vec<(&'o Variable, DeValue<'o>)>);
 
 impl Overrides {
-    /// Takes every variable named `MESHKIT_<SECTION>__<KEY>`.
+    /// Collects every variable named `MESHKIT_<SECTION>__<KEY>`.
     pub fn parse(environment: impl IntoIterator<Item = (String, String)>) -> Self {
         let mut variables: Vec<_> = environment
             .into_iter()
@@ -224,8 +225,7 @@ impl Overrides {
         Self(variables)
     }
 
-    /// Reads the values. What is not TOML by itself is a text, so that addresses and paths need
-    /// no quotes within quotes.
+    /// Parses the values. Text that is not valid TOML counts as a string, so addresses and paths need no nested quotes.
     pub fn values(&self) -> Values<'_> {
         Values(
             self.0
@@ -243,14 +243,14 @@ fn parse_value(text: &str) -> DeValue<'_> {
     }
 }
 
-/// Everything that was said, by section.
+/// All keys from the file and the environment, by section.
 #[derive(Debug)]
 pub struct Document<'d> {
     sections: BTreeMap<String, Entries<'d>>,
 }
 
 impl<'d> Document<'d> {
-    /// Joins the file's table with the overrides. Unknown sections become problems, former names of keys today's.
+    /// Merges the file's table with the overrides. Reports unknown sections, and maps former key names to current ones.
     pub fn new(
         table: &'d DeTable<'d>,
         overrides: &'d Values<'d>,
@@ -278,7 +278,7 @@ impl<'d> Document<'d> {
                     entries.rename(&former_of(section), problems);
                     sections.insert(section.to_owned(), entries);
                 }
-                other => problems.add(&place, format!("`{section}` is a section, not {}", kind(other)), None),
+                other => problems.add(&place, format!("`{section}` must be a section, not {}", kind(other)), None),
             }
         }
         for (variable, value) in &overrides.0 {
@@ -291,7 +291,7 @@ impl<'d> Document<'d> {
             let place = Place::Env(name.clone());
             if !known.contains(&section.as_str()) {
                 let help = nearest(section, known).map(|near| format!("did you mean section `{near}`?"));
-                problems.add(&place, format!("{section:?} is no section of the configuration"), help);
+                problems.add(&place, format!("{section:?} is not a configuration section"), help);
                 continue;
             }
             let renamed = former_of(section).into_iter().find(|renamed| renamed.former == key);
@@ -304,10 +304,10 @@ impl<'d> Document<'d> {
         Self { sections }
     }
 
-    /// Where each element of an array of tables says a key, or the element where it does not.
+    /// Returns the location of `key` in each element of an array of tables, or of the element if it lacks the key.
     pub fn places(&self, section: &str, array: &str, key: &str) -> Vec<Place> {
         let found = self.sections.get(section).and_then(|entries| entries.keys.get(array));
-        let Some((_, Found { value, place })) = found else {
+        let Some((_, LocatedValue { value, place })) = found else {
             return Vec::new();
         };
         let DeValue::Array(elements) = value else {
@@ -315,15 +315,15 @@ impl<'d> Document<'d> {
         };
         let of_element = |element: &toml::Spanned<DeValue<'d>>| match element.get_ref() {
             DeValue::Table(table) => {
-                let said = table.iter().find(|(name, _)| name.get_ref() == key);
-                place.of(said.map_or_else(|| element.span(), |(_, value)| value.span()))
+                let entry = table.iter().find(|(name, _)| name.get_ref() == key);
+                place.of(entry.map_or_else(|| element.span(), |(_, value)| value.span()))
             }
             _ => place.of(element.span()),
         };
         elements.iter().map(of_element).collect()
     }
 
-    /// The entries of a section, empty when nobody gave one.
+    /// Removes and returns the entries of a section. They are empty if the section is absent.
     pub fn take(&mut self, name: &str) -> Entries<'d> {
         self.sections
             .remove(name)
@@ -331,8 +331,7 @@ impl<'d> Document<'d> {
     }
 }
 
-/// The known word nearest to a mistyped one, if any is near enough to be meant: few letters
-/// differ, or only some of its words were left out.
+/// Returns the known word that was probably meant, if any. It differs in few letters, or contains all parts of `word`.
 pub fn nearest<'k>(word: &str, known: &[&'k str]) -> Option<&'k str> {
     let word = &word.to_ascii_lowercase();
     let allowed = (word.chars().count() / 3).max(2);

@@ -7,7 +7,7 @@ use toml::de::DeTable;
 use super::Invalid;
 use super::document::{Document, FormerKey, Overrides, Place, Problem, Problems};
 
-/// Every key that was renamed: a file of an earlier release goes on being read.
+/// All renamed keys, so that files of earlier releases still load.
 const FORMER_KEYS: &[FormerKey] = &[];
 
 /// Maximum size of a configuration file.
@@ -32,12 +32,12 @@ pub(super) fn read(file: &Path, help: &str) -> Result<String, Box<Invalid>> {
         invalid(file, "", vec![problem])
     };
     let size = std::fs::metadata(file)
-        .map_err(|error| unreadable(format!("cannot be read: {error}")))?
+        .map_err(|error| unreadable(format!("cannot read the file: {error}")))?
         .len();
     if size > FILE_BYTES_MAX {
         return Err(unreadable(format!("is {size} bytes long, more than {FILE_BYTES_MAX}")));
     }
-    let bytes = std::fs::read(file).map_err(|error| unreadable(format!("cannot be read: {error}")))?;
+    let bytes = std::fs::read(file).map_err(|error| unreadable(format!("cannot read the file: {error}")))?;
     let text = api_input::text::decode(&bytes).map_err(|error| unreadable(error.to_string()))?;
     Ok(text.into_owned())
 }

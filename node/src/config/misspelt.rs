@@ -1,6 +1,6 @@
 //! Environment variables that are meant as settings and misspelt.
 //!
-//! `MESHKIT_<SECTION>__<KEY>` with an unknown section or key is refused where settings are read. This is about variables
+//! The settings reader rejects `MESHKIT_<SECTION>__<KEY>` with an unknown section or key. This module handles variables
 //! that do not have this form, such as `MESHKIT_LOG_LEVEL`.
 
 use proto::names::is_near_miss;
@@ -12,13 +12,13 @@ use super::value::quote;
 /// A setting as a variable.
 struct Variable {
     name: String,
-    /// Its name without the section, if that says enough.
+    /// Its name without the section, if the key is specific enough.
     short: Option<String>,
     /// The value in force, as TOML.
     value: Option<String>,
 }
 
-/// Notes every misspelt variable, with the name that was meant. One that says what is in force anyway does no harm.
+/// Reports every misspelt variable with the intended name, unless its value equals the effective value.
 pub fn refuse(environment: &[(String, String)], config: &Config, problems: &mut Problems) {
     let suspects = environment.iter().filter(|(name, _)| is_suspect(name));
     for (given, text) in suspects {
@@ -35,7 +35,7 @@ pub fn refuse(environment: &[(String, String)], config: &Config, problems: &mut 
             .is_some_and(|value| value == text || *value == quote(text));
         if !in_force {
             let help = format!("set {} instead, and unset {given}", meant.name);
-            let message = format!("there is no such setting: {} is meant", meant.name);
+            let message = format!("unknown setting; did you mean {}?", meant.name);
             problems.add(&Place::Env(given.clone()), message, Some(help));
         }
     }
@@ -56,7 +56,7 @@ fn variables(config: &Config) -> Vec<Variable> {
             let (section, key) = (section.name().to_ascii_uppercase(), key.to_ascii_uppercase());
             all.push(Variable {
                 name: format!("{ENV_PREFIX}{section}__{key}"),
-                // A single word is too little to tell what it is about.
+                // A single word is too ambiguous to identify a setting.
                 short: key.contains('_').then(|| format!("{ENV_PREFIX}_{key}")),
                 value,
             });

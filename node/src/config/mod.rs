@@ -1,8 +1,7 @@
 //! The node's configuration: one TOML file, overridden by `MESHKIT_<SECTION>__<KEY>`.
 //!
-//! Nothing is guessed: an unknown key, a missing one or a value out of range refuses the whole
-//! file, and every problem is reported at once with line and caret. `sections/` declares the
-//! keys; this module reads a file into them.
+//! An unknown key, a missing key or a value out of range makes the whole file invalid. All errors are reported
+//! together, with line and caret. `sections/` declares the keys, and this module reads a file into them.
 
 pub mod check;
 pub mod document;
@@ -10,6 +9,8 @@ mod file;
 mod misspelt;
 pub mod parts;
 pub mod print;
+#[cfg(test)]
+mod reference;
 pub mod report;
 mod restart;
 pub mod sections;
@@ -29,7 +30,7 @@ pub use witness::WitnessConfig;
 
 macro_rules! config {
     ($( $(#[doc = $doc:literal])* $name:ident : $ty:ty; )*) => {
-        /// Everything a node is told at its start.
+        /// The configuration of a node.
         #[derive(Clone, Debug, Default, PartialEq, Eq)]
         pub struct Config { $( $(#[doc = $doc])* pub $name: $ty, )* }
 
@@ -54,8 +55,8 @@ macro_rules! config {
             }
 
             /// Calls `visit` with each section's name, documentation, keys, values and arrays.
-            fn each_section(&self, mut visit: impl FnMut(print::Shown)) {
-                $( visit(print::Shown::new(stringify!($name), &self.$name)); )*
+            fn each_section(&self, mut visit: impl FnMut(print::SectionText)) {
+                $( visit(print::SectionText::new(stringify!($name), &self.$name)); )*
             }
         }
     };
@@ -74,11 +75,11 @@ config! {
     storage: Storage;
     /// Certificates.
     tls: Tls;
-    /// Who may do what.
+    /// Authentication and authorization.
     auth: Auth;
-    /// Bounds on requests.
+    /// Request limits.
     limits: Limits;
-    /// How much of the past is kept.
+    /// Audit checkpoints.
     retention: Retention;
     /// The audit trail in files.
     audit: Audit;
@@ -93,7 +94,7 @@ config! {
 }
 
 impl Config {
-    /// Reads `file` under the environment's overrides.
+    /// Reads `file` and applies the environment's overrides.
     ///
     /// Relative paths in it are relative to the directory of the file.
     pub fn load(file: &Path) -> Result<Self, Box<Invalid>> {
@@ -103,7 +104,7 @@ impl Config {
         Ok(config)
     }
 
-    /// Reads the text of a configuration, overridden by `environment`. `file` only names it.
+    /// Parses configuration text and applies the overrides in `environment`. `file` is used only in errors.
     pub fn parse(
         file: &Path,
         text: &str,

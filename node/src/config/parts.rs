@@ -1,4 +1,4 @@
-//! The configuration as each part of the node wants it.
+//! Converts the configuration into the settings of each component.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -10,7 +10,7 @@ const fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 
-/// Every count in the configuration has an upper bound that fits.
+/// Converts a count to `usize`. The upper bound of every count fits.
 fn size(count: u64) -> usize {
     usize::try_from(count).unwrap_or(usize::MAX)
 }
@@ -20,17 +20,17 @@ fn count(count: u64) -> u32 {
 }
 
 impl Config {
-    /// This node's entry in `mesh.members`, overridden by what it advertises.
+    /// Returns this node's entry in `mesh.members`, overridden by its `advertise` settings.
     ///
     /// # Errors
-    /// When nothing says how others reach this node.
+    /// Neither `mesh.members` nor `advertise` gives an address for this node.
     pub fn own_addresses(&self) -> Result<Member, String> {
         let listed = self.mesh.members.0.iter().find(|member| member.id == self.node.id);
         let address = |advertised: &Option<String>, listed: Option<&String>, section: &str| {
             advertised.as_ref().or(listed).cloned().ok_or_else(|| {
                 format!(
-                    "nothing says how others reach node {0}: it is not among `mesh.members`, and `{section}.advertise` \
-                     is not given",
+                    "cannot determine the address of node {0}: it is not among `mesh.members`, and `{section}.advertise` \
+                     is not set",
                     self.node.id
                 )
             })
@@ -42,7 +42,7 @@ impl Config {
         })
     }
 
-    /// For consensus.
+    /// Returns the Raft settings.
     pub fn consensus(&self, threads: raft::Threads) -> raft::Config {
         let (raft, storage, defaults) = (&self.raft, &self.storage, raft::Config::default());
         raft::Config {
@@ -96,7 +96,7 @@ impl Config {
         }
     }
 
-    /// When the disk is nearly full, and what is held in reserve on it.
+    /// Returns the low-space thresholds and the size of the ballast.
     pub fn disk_marks(&self) -> crate::disk::Marks {
         crate::disk::Marks {
             soft_bytes: self.storage.disk_soft_bytes,
@@ -106,7 +106,7 @@ impl Config {
         }
     }
 
-    /// For the API server.
+    /// Returns the API server's settings.
     pub fn api_server(&self) -> api_server::Config {
         let Limits {
             connections_max,
@@ -154,7 +154,7 @@ impl Config {
             watch_stall_timeout_ms,
         } = self.api;
         api_server::Config {
-            // Known once it is listened on.
+            // Set once the listener is bound.
             http3_port: None,
             session_max_s: self.auth.session_max_s,
             limits: api_server::Limits {
@@ -203,7 +203,7 @@ impl Config {
         }
     }
 
-    /// For authentication, with the key files read.
+    /// Reads the key files and returns the authentication settings.
     ///
     /// # Errors
     /// A file cannot be read.
@@ -247,14 +247,14 @@ impl Config {
         })
     }
 
-    /// Where the files of the audit trail are, and how many there may be.
+    /// Returns the directory of the audit files and their maximum number.
     pub fn audit_files(&self) -> (PathBuf, usize) {
         let directory = self.audit.directory.clone();
         let directory = directory.unwrap_or_else(|| self.node.data_dir.join("audit"));
         (directory, size(self.audit.files_max))
     }
 
-    /// When the audit trail is signed.
+    /// Returns the schedule for signing audit checkpoints.
     pub fn audit_checkpoints(&self) -> controllers::CheckpointSchedule {
         controllers::CheckpointSchedule {
             every_records: self.retention.audit_checkpoint_records,
@@ -262,7 +262,7 @@ impl Config {
         }
     }
 
-    /// For the stores on disk.
+    /// Returns the RocksDB options.
     #[cfg(feature = "rocksdb")]
     pub fn stores(&self) -> raft_rocksdb::Options {
         raft_rocksdb::Options {

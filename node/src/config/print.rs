@@ -1,19 +1,19 @@
-//! A configuration as text: all of it with documentation, or only what a file has to say.
+//! Prints a configuration as TOML: all defaults with documentation, or only the values that differ from them.
 
 use super::Config;
 use super::settings::{Key, Section, Values};
 
 /// One section, ready to print.
-pub(super) struct Shown {
+pub(super) struct SectionText {
     name: &'static str,
-    docs: &'static [&'static str],
-    keys: Vec<Key>,
+    pub(super) docs: &'static [&'static str],
+    pub(super) keys: Vec<Key>,
     values: Values,
     defaults: Values,
     arrays: Vec<(&'static str, Vec<Values>)>,
 }
 
-impl Shown {
+impl SectionText {
     pub(super) fn new<S: Section>(name: &'static str, section: &S) -> Self {
         Self {
             name,
@@ -29,7 +29,7 @@ impl Shown {
         self.name
     }
 
-    /// Every key, with its value as TOML if it has one.
+    /// Returns every key, with its value as TOML if it has one.
     pub(super) fn settings(&self) -> impl Iterator<Item = (&'static str, Option<String>)> {
         self.keys.iter().map(|key| {
             let value = self.values.iter().find(|(name, _)| *name == key.name);
@@ -38,12 +38,12 @@ impl Shown {
     }
 }
 
-/// Every key with its documentation and default, as a file that can be read back.
+/// Returns a valid configuration file with every key, its documentation and its default.
 pub fn defaults() -> String {
     let mut out = String::from(
-        "# Every key of meshkit-node's configuration, with its default. Keys marked `required` have none:\n\
-         # theirs are examples. Any key can also be given as environment variable\n\
-         # MESHKIT_<SECTION>__<KEY>, for example MESHKIT_LOG__LEVEL=debug. Relative paths count from\n\
+        "# Every key of meshkit-node's configuration, with its default. Keys marked `required` have no\n\
+         # default and show an example. Any key can also be set with the environment variable\n\
+         # MESHKIT_<SECTION>__<KEY>, for example MESHKIT_LOG__LEVEL=debug. Paths are relative to\n\
          # the directory of the file.\n",
     );
     Config::default().each_section(|section| {
@@ -101,7 +101,7 @@ fn documented(out: &mut String, prefix: &str, key: &Key) {
     }
 }
 
-/// Only what differs from the defaults, and what has none: what a person would write.
+/// Returns a minimal file: the required keys, and those that differ from their defaults.
 pub fn brief(config: &Config) -> String {
     let mut out = String::new();
     config.each_section(|section| {
@@ -111,19 +111,19 @@ pub fn brief(config: &Config) -> String {
             .filter(|key| key.rule.required)
             .map(|key| key.name)
             .collect();
-        let told: Vec<_> = section
+        let printed: Vec<_> = section
             .values
             .iter()
             .filter(|value| required.contains(&value.0) || !section.defaults.contains(value))
             .collect();
-        if told.is_empty() && section.arrays.is_empty() {
+        if printed.is_empty() && section.arrays.is_empty() {
             return;
         }
         if !out.is_empty() {
             out.push('\n');
         }
         out.push_str(&format!("[{}]\n", section.name));
-        for (key, value) in told {
+        for (key, value) in printed {
             out.push_str(&format!("{key} = {value}\n"));
         }
         for (key, elements) in &section.arrays {

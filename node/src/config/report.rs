@@ -1,4 +1,4 @@
-//! How an invalid configuration is shown: file, line and caret.
+//! Renders configuration errors with file, line and caret.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -7,14 +7,14 @@ use miette::{Diagnostic, GraphicalReportHandler, GraphicalTheme, LabeledSpan, Na
 
 use super::document::{Place, Problem};
 
-/// Why a configuration was refused: everything that is wrong with it.
+/// An invalid configuration, with all its errors.
 #[derive(Debug)]
 pub struct Invalid {
     /// The file that was read.
     pub file: PathBuf,
-    /// Its text, empty when it could not be read.
+    /// The file's text, or empty if it could not be read.
     pub text: String,
-    /// What is wrong, in the order found. Never empty.
+    /// The errors, in the order found. Never empty.
     pub problems: Vec<Problem>,
 }
 
@@ -52,7 +52,7 @@ impl fmt::Display for Invalid {
             .with_context_lines(1)
             .without_syntax_highlighting();
         for problem in &self.problems {
-            let shown = Shown {
+            let shown = ProblemReport {
                 problem,
                 source: NamedSource::new(self.file.to_string_lossy(), self.text.clone()),
             };
@@ -62,16 +62,16 @@ impl fmt::Display for Invalid {
     }
 }
 
-/// One problem, as miette wants it.
+/// Adapts one error to `miette`.
 #[derive(Debug)]
-struct Shown<'p> {
+struct ProblemReport<'p> {
     problem: &'p Problem,
     source: NamedSource<String>,
 }
 
-impl std::error::Error for Shown<'_> {}
+impl std::error::Error for ProblemReport<'_> {}
 
-impl fmt::Display for Shown<'_> {
+impl fmt::Display for ProblemReport<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.problem.place {
             Place::File(_) => f.write_str(&self.problem.message),
@@ -81,7 +81,7 @@ impl fmt::Display for Shown<'_> {
     }
 }
 
-impl Diagnostic for Shown<'_> {
+impl Diagnostic for ProblemReport<'_> {
     fn help<'a>(&'a self) -> Option<Box<dyn fmt::Display + 'a>> {
         self.problem
             .help
@@ -99,7 +99,7 @@ impl Diagnostic for Shown<'_> {
     fn labels(&self) -> Option<Box<dyn Iterator<Item = LabeledSpan> + '_>> {
         match &self.problem.place {
             Place::File(range) => {
-                // A caret needs something to stand under, also at the very end of the file.
+                // The span must stay inside the text, even for an error at the end of the file.
                 let start = range.start.min(self.source.inner().len());
                 let length = range.len().max(1).min(self.source.inner().len() - start);
                 Some(Box::new(std::iter::once(LabeledSpan::new(

@@ -10,6 +10,13 @@ const RELOADED: &[(&str, &[&str])] = &[
     ("log", &["level", "filter"]),
 ];
 
+/// Returns true if SIGHUP applies a change of `key` in section `name`.
+pub(super) fn is_reloaded(name: &str, key: &str) -> bool {
+    RELOADED
+        .iter()
+        .any(|(section, keys)| *section == name && keys.contains(&key))
+}
+
 /// Returns the keys of section `name` that differ and are not reloaded, as `name.key`.
 pub(super) fn changes<S: Section>(name: &str, running: &S, wanted: &S) -> Vec<String> {
     let value = |section: &S, key: &str| {
@@ -19,14 +26,9 @@ pub(super) fn changes<S: Section>(name: &str, running: &S, wanted: &S) -> Vec<St
             section.show_arrays().into_iter().find(|(shown, _)| *shown == key),
         )
     };
-    let is_reloaded = |key| {
-        RELOADED
-            .iter()
-            .any(|(section, keys)| *section == name && keys.contains(&key))
-    };
     S::keys()
         .iter()
-        .filter(|key| !is_reloaded(key.name) && value(running, key.name) != value(wanted, key.name))
+        .filter(|key| !is_reloaded(name, key.name) && value(running, key.name) != value(wanted, key.name))
         .map(|key| format!("{name}.{}", key.name))
         .collect()
 }

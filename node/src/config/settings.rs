@@ -1,26 +1,26 @@
-//! What a section of the configuration is made of.
+//! The building blocks of a configuration section.
 //!
-//! [`section!`](crate::config::section) declares a section once: its keys, their documentation, defaults and
-//! ranges. From that one place come the Rust struct, its default, the reader that refuses
-//! what it does not know, and the text that `config print-default` prints.
+//! [`section!`](crate::config::section) declares a section once: its keys, their documentation, defaults and ranges. It
+//! generates the Rust struct, its default, and a reader that rejects unknown keys. `config print-default` and
+//! `docs/configuration.md` take their text from it.
 
 use std::fmt;
 
-use super::document::{Entries, Found, Problems};
+use super::document::{Entries, LocatedValue, Problems};
 
 /// The bounds of one key's value.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Rule {
-    /// There is no default: a file that does not give the key is refused.
+    /// True if the key has no default, so that a file without it is invalid.
     pub required: bool,
-    /// Smallest and largest accepted value (of a number), or length (of a text or list).
+    /// Minimum and maximum value of a number, or length of a string or list.
     pub bounds: Option<(u64, u64)>,
     /// The unit of the number in milliseconds, if the key is a duration.
     pub unit_ms: Option<u64>,
 }
 
 impl Rule {
-    /// Takes the unit of time from the end of a key's name. A rate is not a duration.
+    /// Derives the time unit from the suffix of a key's name. A rate is not a duration.
     #[must_use]
     pub fn for_key(mut self, key: &str) -> Self {
         self.unit_ms = match key.rsplit_once('_') {
@@ -32,7 +32,7 @@ impl Rule {
         self
     }
 
-    /// Limits a number to `min..=max`, or a text or list to as many characters or items.
+    /// Limits a number, or the length of a string or list, to `min..=max`.
     #[must_use]
     pub const fn within(mut self, min: u64, max: u64) -> Self {
         self.bounds = Some((min, max));
@@ -40,7 +40,7 @@ impl Rule {
     }
 }
 
-/// A key that has to be given.
+/// Returns the rule for a required key.
 pub const fn required() -> Rule {
     Rule {
         required: true,
@@ -49,7 +49,7 @@ pub const fn required() -> Rule {
     }
 }
 
-/// A number in `min..=max`, or a text or list of as many characters or items.
+/// Returns a rule that limits a number, or the length of a string or list, to `min..=max`.
 pub const fn within(min: u64, max: u64) -> Rule {
     Rule {
         required: false,
@@ -58,28 +58,33 @@ pub const fn within(min: u64, max: u64) -> Rule {
     }
 }
 
-/// One key, as `print-default` and the tests of the documentation see it.
+/// The description of one key, for `print-default` and the reference page.
 #[derive(Clone, Debug)]
 pub struct Key {
     /// The key's name inside its section.
     pub name: &'static str,
+    /// The name of its type: [`Setting::TYPE`].
+    pub type_name: &'static str,
     /// Its documentation, one element per line.
     pub docs: &'static [&'static str],
-    /// The default (or, of a required key, an example) as TOML.
+    /// The default as TOML. For a required key, an example.
     pub default: String,
     /// Its bounds.
     pub rule: Rule,
-    /// The keys of one element, where the value is an array of tables.
+    /// The keys of one element, if the value is an array of tables.
     pub elements: Option<Vec<Key>>,
 }
 
 /// A type that a key may have.
 pub trait Setting: Sized {
-    /// Reads the value. The error says what was expected, without the key's name.
-    fn read(found: &Found<'_>, rule: &Rule, problems: &mut Problems) -> Result<Self, String>;
+    /// The name of the type in the reference page.
+    const TYPE: &'static str;
 
-    /// The value as TOML, on one line. Arrays of tables answer an empty text and are shown by
-    /// [`Setting::show_elements`].
+    /// Parses the value. The error describes the expected value, without the key's name.
+    fn read(found: &LocatedValue<'_>, rule: &Rule, problems: &mut Problems) -> Result<Self, String>;
+
+    /// Returns the value as one line of TOML. Arrays of tables return an empty string and use
+    /// [`Setting::show_elements`] instead.
     fn show(&self) -> String;
 
     /// For arrays of tables: each element's keys and values.
@@ -92,7 +97,7 @@ pub trait Setting: Sized {
         None
     }
 
-    /// Whether the value is written at all; a missing optional value is not.
+    /// Returns true if the value is omitted from the output, such as an unset optional value.
     fn is_absent(&self) -> bool {
         false
     }
@@ -106,16 +111,16 @@ pub trait Section: Default {
     /// The section's documentation, one element per line.
     const DOCS: &'static [&'static str];
 
-    /// Its keys in the order of declaration.
+    /// Returns the keys in declaration order.
     fn keys() -> Vec<Key>;
 
-    /// Reads every key that `entries` has; unknown and missing ones become problems.
+    /// Reads the keys in `entries`. Records an error for each unknown or missing key.
     fn read(entries: &Entries<'_>, problems: &mut Problems) -> Self;
 
-    /// Keys and values as TOML, absent ones left out.
+    /// Returns the keys and their values as TOML, without the absent ones.
     fn show(&self) -> Values;
 
-    /// Arrays of tables: their key, and each element's keys and values.
+    /// Returns each array of tables: its key, and each element's keys and values.
     fn show_arrays(&self) -> Vec<(&'static str, Vec<Values>)>;
 }
 
@@ -155,6 +160,7 @@ macro_rules! section {
                 vec![$(
                     $crate::config::settings::Key {
                         name: stringify!($key),
+                        type_name: <$ty as $crate::config::settings::Setting>::TYPE,
                         docs: &[$($doc),*],
                         default: $crate::config::settings::Setting::show(&defaults.$key),
                         rule: $crate::section!(@rule $($rule)?),
@@ -206,7 +212,7 @@ macro_rules! section {
 
 pub use crate::section;
 
-/// How a bound reads in documentation and messages.
+/// Formats the bounds for documentation and messages.
 impl fmt::Display for Rule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.bounds {

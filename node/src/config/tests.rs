@@ -14,26 +14,26 @@ fn parse(text: &str, environment: &[(&str, &str)]) -> Result<Config, Box<Invalid
     Config::parse(Path::new("node.toml"), text, environment)
 }
 
-/// The least a file has to say, as far as single sections go.
-const LEAST: &str = "[node]\nid = 2\ndata_dir = \"/d\"\n[mesh]\nid = \"m\"\ncluster = \"c\"\n";
+/// A minimal valid file.
+const MINIMAL: &str = "[node]\nid = 2\ndata_dir = \"/d\"\n[mesh]\nid = \"m\"\ncluster = \"c\"\n";
 
 fn refused(extra: &str) -> String {
-    parse(&format!("{LEAST}{extra}"), &[]).unwrap_err().to_string()
+    parse(&format!("{MINIMAL}{extra}"), &[]).unwrap_err().to_string()
 }
 
 #[test]
-fn what_print_default_prints_is_read_back_as_the_defaults() {
+fn print_default_output_parses_to_the_defaults() {
     assert_eq!(parse(&print::defaults(), &[]).unwrap(), Config::default());
 }
 
 #[test]
-fn print_default_is_as_agreed() {
+fn print_default_matches_snapshot() {
     insta::assert_snapshot!("print_default", print::defaults());
 }
 
 #[test]
-fn what_is_written_briefly_is_read_back() {
-    let mut config = parse(LEAST, &[]).unwrap();
+fn brief_output_round_trips() {
+    let mut config = parse(MINIMAL, &[]).unwrap();
     config.mesh.members = value::Tables(vec![
         sections::Member {
             id: 1,
@@ -82,21 +82,21 @@ fn every_problem_is_told_at_once() {
 }
 
 #[test]
-fn what_is_missing_is_named() {
-    let told = parse("[node]\nid = 1\n", &[]).unwrap_err().to_string();
+fn missing_required_keys_are_reported() {
+    let message = parse("[node]\nid = 1\n", &[]).unwrap_err().to_string();
     for missing in [
         "`data_dir` is missing from [node]",
         "`id` is missing from [mesh]",
         "`cluster` is missing",
     ] {
-        assert!(told.contains(missing), "{missing}: {told}");
+        assert!(message.contains(missing), "{missing}: {message}");
     }
 }
 
 #[test]
-fn broken_toml_is_shown_where_it_breaks() {
-    let told = refused("[raft\n");
-    assert!(told.contains("node.toml:7"), "{told}");
+fn syntax_error_reports_its_line() {
+    let message = refused("[raft\n");
+    assert!(message.contains("node.toml:7"), "{message}");
 }
 
 #[test]
@@ -109,7 +109,7 @@ fn the_environment_overrides_the_file_and_is_checked_alike() {
         ("MESHKIT_AUTH__KEY_FILES", "[\"/k\"]"),
         ("MESHKIT_BIN_DIR", "not ours"),
     ];
-    let config = parse(&format!("{LEAST}[raft]\nheartbeat_interval_ms = 50\n"), &environment).unwrap();
+    let config = parse(&format!("{MINIMAL}[raft]\nheartbeat_interval_ms = 50\n"), &environment).unwrap();
     assert_eq!(config.raft.heartbeat_interval_ms, 60);
     assert_eq!(config.api.listen.port(), 9);
     assert_eq!(config.log.level, sections::LogLevel::Debug);
@@ -121,15 +121,15 @@ fn the_environment_overrides_the_file_and_is_checked_alike() {
         ("MESHKIT_RAFD__X", "1"),
         ("MESHKIT_LIMITS__HEADERS_MAX", "1"),
     ];
-    let told = parse(LEAST, &wrong).unwrap_err().to_string();
+    let message = parse(MINIMAL, &wrong).unwrap_err().to_string();
     for (name, _) in wrong {
-        assert!(told.contains(name), "{name}: {told}");
+        assert!(message.contains(name), "{name}: {message}");
     }
 }
 
 #[test]
-fn values_have_to_fit_each_other() {
-    for (extra, told) in [
+fn inconsistent_values_are_rejected() {
+    for (extra, message) in [
         (
             "[raft]\nelection_timeout_min_ms = 2000\n",
             "more than `election_timeout_min_ms`",
@@ -152,11 +152,11 @@ fn values_have_to_fit_each_other() {
         ),
         (
             "[[auth.binding]]\nspiffe = \"spiffe://m/client/*\"\nscopes = [\"mesh.peer\"]\n",
-            "`mesh.peer` is for peers alone",
+            "`mesh.peer` is only for peers",
         ),
         (
             "[[auth.binding]]\nspiffe = \"spiffe://m/peer/*\"\nscopes = [\"mesh.join\"]\n",
-            "`mesh.join` is for services alone",
+            "`mesh.join` is only for services",
         ),
         (
             "[[auth.binding]]\nspiffe = \"spiffe://n/client/a\"\nscopes = [\"mesh.read\"]\n",
@@ -183,12 +183,12 @@ fn values_have_to_fit_each_other() {
             "listed twice",
         ),
     ] {
-        let refusal = parse(&format!("{}{extra}", LEAST), &[]);
+        let refusal = parse(&format!("{}{extra}", MINIMAL), &[]);
         let refusal = refusal.unwrap_err().to_string();
-        assert!(refusal.contains(told), "{extra}: {refusal}");
+        assert!(refusal.contains(message), "{extra}: {refusal}");
     }
     assert!(
-        parse(&LEAST.replace("\"c\"", "\"C\""), &[])
+        parse(&MINIMAL.replace("\"c\"", "\"C\""), &[])
             .unwrap_err()
             .to_string()
             .contains("is not an id")
@@ -196,10 +196,10 @@ fn values_have_to_fit_each_other() {
 }
 
 #[test]
-fn relative_paths_count_from_the_file() {
+fn relative_paths_resolve_against_the_files_directory() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("node.toml");
-    std::fs::write(&file, format!("{LEAST}[tls]\nca_file = \"ca.crt\"\n")).unwrap();
+    std::fs::write(&file, format!("{MINIMAL}[tls]\nca_file = \"ca.crt\"\n")).unwrap();
     let config = Config::load(&file).unwrap();
     assert_eq!(config.tls.ca_file, dir.path().join("ca.crt"));
     assert_eq!(config.node.data_dir, Path::new("/d"));
@@ -270,10 +270,10 @@ fn other_spellings_equal_the_plain_value() {
         ("api", "advertise", "'::1:7401'", "'[::1]:7401'"),
         ("replication", "follow", "['::1:7411']", "['[::1]:7411']"),
     ] {
-        let file = |value| parse(&format!("{LEAST}[{section}]\n{key} = {value}\n"), &[]).unwrap();
+        let file = |value| parse(&format!("{MINIMAL}[{section}]\n{key} = {value}\n"), &[]).unwrap();
         assert_eq!(file(typed), file(plain), "{key} = {typed}");
         let variable = format!("MESHKIT_{section}__{key}").to_uppercase();
-        let overridden = parse(LEAST, &[(&variable, typed.trim_matches('\''))]).unwrap();
+        let overridden = parse(MINIMAL, &[(&variable, typed.trim_matches('\''))]).unwrap();
         assert_eq!(overridden, file(plain), "{variable}={typed}");
     }
 }

@@ -1,4 +1,4 @@
-//! The types a key may have, and how each reads and shows its value.
+//! The value types of keys, with their parsing and printing.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -6,10 +6,10 @@ use std::path::PathBuf;
 use api_input::duration::{self, ParseError};
 use toml::de::DeValue;
 
-use super::document::{Entries, Found, Problems};
+use super::document::{Entries, LocatedValue, Problems};
 use super::settings::{Key, Rule, Section, Setting};
 
-/// A text as a TOML basic string.
+/// Quotes text as a TOML basic string.
 pub fn quote(text: &str) -> String {
     let mut quoted = String::with_capacity(text.len() + 2);
     quoted.push('"');
@@ -35,17 +35,17 @@ fn bounded(count: u64, what: &str, rule: &Rule) -> Result<(), String> {
     }
 }
 
-fn text<'f>(found: &'f Found<'_>) -> Result<&'f str, String> {
+fn text<'f>(found: &'f LocatedValue<'_>) -> Result<&'f str, String> {
     match found.value {
         DeValue::String(text) => Ok(text),
-        other => Err(format!("a text in quotes is expected here, not {}", kind(other))),
+        other => Err(format!("a quoted string is expected here, not {}", kind(other))),
     }
 }
 
-/// What a value is, for people.
+/// Returns the name of a value's type, for error messages.
 pub fn kind(value: &DeValue<'_>) -> &'static str {
     match value {
-        DeValue::String(_) => "a text",
+        DeValue::String(_) => "a string",
         DeValue::Integer(_) => "a whole number",
         DeValue::Float(_) => "a number with a fraction",
         DeValue::Boolean(_) => "true or false",
@@ -72,12 +72,14 @@ fn read_duration(text: &str, unit_ms: u64, rule: &Rule) -> Result<u64, String> {
 }
 
 impl Setting for u64 {
-    fn read(found: &Found<'_>, rule: &Rule, _: &mut Problems) -> Result<Self, String> {
+    const TYPE: &'static str = "integer";
+
+    fn read(found: &LocatedValue<'_>, rule: &Rule, _: &mut Problems) -> Result<Self, String> {
         let value = match found.value {
             DeValue::Integer(integer) => {
                 let digits = integer.as_str().replace('_', "");
                 i128::from_str_radix(&digits, integer.radix())
-                    .map_err(|_| format!("{digits} is not a whole number this program can hold"))?
+                    .map_err(|_| format!("{digits} is out of range"))?
             }
             DeValue::String(text) => match (text.trim().replace('_', "").parse(), rule.unit_ms) {
                 (Ok(value), _) => value,
@@ -97,7 +99,9 @@ impl Setting for u64 {
 }
 
 impl Setting for bool {
-    fn read(found: &Found<'_>, _: &Rule, _: &mut Problems) -> Result<Self, String> {
+    const TYPE: &'static str = "boolean";
+
+    fn read(found: &LocatedValue<'_>, _: &Rule, _: &mut Problems) -> Result<Self, String> {
         match found.value {
             DeValue::Boolean(value) => Ok(*value),
             DeValue::String(text) => {
@@ -114,10 +118,12 @@ impl Setting for bool {
 }
 
 impl Setting for String {
-    fn read(found: &Found<'_>, rule: &Rule, _: &mut Problems) -> Result<Self, String> {
+    const TYPE: &'static str = "string";
+
+    fn read(found: &LocatedValue<'_>, rule: &Rule, _: &mut Problems) -> Result<Self, String> {
         let text = text(found)?;
         let length = text.chars().count() as u64;
-        bounded(length, &format!("a text of {length} characters"), rule)?;
+        bounded(length, &format!("a string of {length} characters"), rule)?;
         Ok(text.to_owned())
     }
 
@@ -127,10 +133,12 @@ impl Setting for String {
 }
 
 impl Setting for PathBuf {
-    fn read(found: &Found<'_>, rule: &Rule, _: &mut Problems) -> Result<Self, String> {
+    const TYPE: &'static str = "path";
+
+    fn read(found: &LocatedValue<'_>, rule: &Rule, _: &mut Problems) -> Result<Self, String> {
         let text = text(found)?;
         if rule.required && text.is_empty() {
-            return Err("a path is expected here, not an empty text".to_owned());
+            return Err("a path is expected here, not an empty string".to_owned());
         }
         Ok(Self::from(text))
     }
@@ -141,7 +149,9 @@ impl Setting for PathBuf {
 }
 
 impl Setting for SocketAddr {
-    fn read(found: &Found<'_>, _: &Rule, _: &mut Problems) -> Result<Self, String> {
+    const TYPE: &'static str = "IP address and port";
+
+    fn read(found: &LocatedValue<'_>, _: &Rule, _: &mut Problems) -> Result<Self, String> {
         let text = text(found)?;
         super::check::bracketed(text.trim()).parse().map_err(|_| {
             format!(
@@ -157,7 +167,9 @@ impl Setting for SocketAddr {
 }
 
 impl<T: Setting> Setting for Option<T> {
-    fn read(found: &Found<'_>, rule: &Rule, problems: &mut Problems) -> Result<Self, String> {
+    const TYPE: &'static str = T::TYPE;
+
+    fn read(found: &LocatedValue<'_>, rule: &Rule, problems: &mut Problems) -> Result<Self, String> {
         T::read(found, rule, problems).map(Some)
     }
 
@@ -170,7 +182,7 @@ impl<T: Setting> Setting for Option<T> {
     }
 }
 
-/// A list of texts.
+/// A list of strings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Texts(pub Vec<String>);
 
@@ -181,16 +193,18 @@ impl From<&[&str]> for Texts {
 }
 
 impl Setting for Texts {
-    fn read(found: &Found<'_>, rule: &Rule, problems: &mut Problems) -> Result<Self, String> {
+    const TYPE: &'static str = "list of strings";
+
+    fn read(found: &LocatedValue<'_>, rule: &Rule, problems: &mut Problems) -> Result<Self, String> {
         let DeValue::Array(items) = found.value else {
-            return Err(format!("a list of texts is expected here, not {}", kind(found.value)));
+            return Err(format!("a list of strings is expected here, not {}", kind(found.value)));
         };
         let length = items.len() as u64;
         bounded(length, &format!("a list of {length}"), rule)?;
         let mut texts = Vec::with_capacity(items.len());
         for item in items.iter() {
             let at = found.place.of(item.span());
-            let item = Found {
+            let item = LocatedValue {
                 value: item.get_ref(),
                 place: at,
             };
@@ -210,7 +224,9 @@ impl Setting for Texts {
 pub struct Paths(pub Vec<PathBuf>);
 
 impl Setting for Paths {
-    fn read(found: &Found<'_>, rule: &Rule, problems: &mut Problems) -> Result<Self, String> {
+    const TYPE: &'static str = "list of paths";
+
+    fn read(found: &LocatedValue<'_>, rule: &Rule, problems: &mut Problems) -> Result<Self, String> {
         let texts = Texts::read(found, rule, problems)?;
         Ok(Self(texts.0.into_iter().map(PathBuf::from).collect()))
     }
@@ -232,7 +248,9 @@ impl<T> Default for Tables<T> {
 }
 
 impl<T: Section> Setting for Tables<T> {
-    fn read(found: &Found<'_>, rule: &Rule, problems: &mut Problems) -> Result<Self, String> {
+    const TYPE: &'static str = "list of tables";
+
+    fn read(found: &LocatedValue<'_>, rule: &Rule, problems: &mut Problems) -> Result<Self, String> {
         let DeValue::Array(items) = found.value else {
             return Err(format!(
                 "an array of tables ([[…]]) is expected here, not {}",
@@ -274,7 +292,7 @@ impl<T: Section> Setting for Tables<T> {
     }
 }
 
-/// Declares a closed set of words as a setting.
+/// Declares an enum as a setting whose value is one of a fixed set of words.
 #[macro_export]
 #[doc(hidden)]
 macro_rules! words {
@@ -287,15 +305,17 @@ macro_rules! words {
         pub enum $name { $( $(#[$word_meta])* $variant ),* }
 
         impl $name {
-            /// The word that stands for it in the file.
+            /// Returns the word that represents this value in the file.
             pub const fn word(self) -> &'static str {
                 match self { $( Self::$variant => $word ),* }
             }
         }
 
         impl $crate::config::settings::Setting for $name {
+            const TYPE: &'static str = "string";
+
             fn read(
-                found: &$crate::config::document::Found<'_>,
+                found: &$crate::config::document::LocatedValue<'_>,
                 _: &$crate::config::settings::Rule,
                 _: &mut $crate::config::document::Problems,
             ) -> Result<Self, String> {

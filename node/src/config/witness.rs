@@ -23,7 +23,7 @@ pub struct WitnessConfig {
 }
 
 impl WitnessConfig {
-    /// Reads `file` under the environment's overrides. Relative paths count from the file's directory.
+    /// Reads `file` and applies the environment's overrides. Relative paths resolve against the file's directory.
     pub fn load(file: &Path) -> Result<Self, Box<Invalid>> {
         let text = file::read(file, "`meshkit-node witness --help` lists the keys")?;
         let overrides = Overrides::parse(file::environment().filter(|(name, _)| !is_for_nodes(name)));

@@ -15,25 +15,25 @@ use crate::printing::eprintln;
 
 use super::plan::{self, Plan, Process};
 
-/// How long a child may take to stop before it is killed. More than a node takes by itself.
+/// Time that a child gets to stop before it is killed. It exceeds a node's own shutdown timeout.
 const STOP_WITHIN: Duration = Duration::from_secs(15);
 
-/// How often the children are looked at.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+/// Interval between checks for exited children.
+const POLL_EVERY: Duration = Duration::from_millis(200);
 
-/// How much of a log is shown when the nodes do not become ready.
+/// Size of the log tail that is shown if the nodes do not become ready.
 const LOG_TAIL_BYTES: u64 = 2_000;
 
 struct Running {
     process: Process,
     pid: u32,
     child: Child,
-    /// How it ended, once it has.
+    /// The exit status, once the child has exited.
     ended: Option<ExitStatus>,
     reported: bool,
 }
 
-/// All of them. Dropping it kills those that run.
+/// All child processes. Dropping this kills those that still run.
 pub struct Children {
     running: Vec<Running>,
 }
@@ -41,8 +41,7 @@ pub struct Children {
 impl Children {
     /// Starts all processes.
     ///
-    /// The children ask the kernel to kill them when the *thread* that made them ends, so this
-    /// has to be called on the process's main thread.
+    /// The kernel kills the children when the *thread* that spawned them ends, so call this on the main thread.
     pub fn start(plan: &Plan) -> Result<Self, Failure> {
         let failed = |what: String| move |error: std::io::Error| Failure::new(Exit::Failed, format!("{what}: {error}"));
         let program = plan::program()?;
@@ -57,11 +56,11 @@ impl Children {
                 .stdin(Stdio::null())
                 .stdout(Stdio::null())
                 .stderr(log)
-                // Ctrl-C is for us alone; we tell the children.
+                // A separate process group keeps Ctrl-C from the children. This process stops them itself.
                 .process_group(0)
                 .kill_on_drop(true)
                 .spawn()
-                .map_err(failed(format!("{} cannot be started", process.name)))?;
+                .map_err(failed(format!("cannot start {}", process.name)))?;
             let pid = child.id().unwrap_or_default();
             running.push(Running {
                 process: process.clone(),
@@ -74,7 +73,7 @@ impl Children {
         Ok(Self { running })
     }
 
-    /// The process id of a child, also after it has ended.
+    /// Returns the process id of a child, even after it has exited.
     pub fn pid(&self, process: &Process) -> u32 {
         self.running
             .iter()
@@ -82,14 +81,14 @@ impl Children {
             .map_or(0, |child| child.pid)
     }
 
-    /// Notes the children that have ended. Returns true if any node still runs.
-    fn look(&mut self) -> bool {
+    /// Records which children have exited. Returns true if any node still runs.
+    fn poll(&mut self) -> bool {
         let mut alive = false;
         for child in &mut self.running {
             if child.ended.is_none() {
                 match child.child.try_wait() {
                     Ok(ended) => child.ended = ended,
-                    Err(error) => eprintln!("{}: cannot be waited for: {error}", child.process.name),
+                    Err(error) => eprintln!("cannot wait for {}: {error}", child.process.name),
                 }
             }
             alive |= child.ended.is_none() && !child.process.is_witness();
@@ -97,53 +96,53 @@ impl Children {
         alive
     }
 
-    /// Says of each child that has ended, once, how it did.
+    /// Prints the exit status of each exited child, once.
     pub fn report(&mut self) {
-        self.look();
+        self.poll();
         for child in &mut self.running {
             let Some(status) = child.ended else { continue };
             if std::mem::replace(&mut child.reported, true) {
                 continue;
             }
             eprintln!(
-                "{} (pid {}) {}. It is not started again; to do so:\n  meshkit-node {}",
+                "{} (pid {}) {}. It is not restarted automatically. To restart it, run:\n  meshkit-node {}",
                 child.process.name,
                 child.pid,
-                how(status),
+                describe_exit(status),
                 child.process.arguments().join(" ")
             );
         }
     }
 
-    /// Resolves when no node runs any more; reports each that ends before.
+    /// Resolves when all nodes have exited. Reports each exit until then.
     pub async fn all_dead(&mut self) {
-        while self.look() {
+        while self.poll() {
             self.report();
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_EVERY).await;
         }
     }
 
-    /// Reports children that end, until `stop` resolves. Goes on when all are dead.
+    /// Reports exiting children until `stop` resolves, even if all have exited.
     pub async fn watch_until(&mut self, stop: impl Future<Output = ()>) {
         tokio::pin!(stop);
         loop {
             tokio::select! {
                 () = &mut stop => return,
-                () = tokio::time::sleep(LOOK_EVERY) => self.report(),
+                () = tokio::time::sleep(POLL_EVERY) => self.report(),
             }
         }
     }
 
-    /// Asks all to stop, and kills what has not stopped in time.
+    /// Sends SIGTERM to all children, and kills those that do not stop in time.
     pub async fn stop(&mut self) {
-        self.look();
+        self.poll();
         for child in self.running.iter().filter(|child| child.ended.is_none()) {
             let pid = i32::try_from(child.pid).ok().and_then(Pid::from_raw);
             if let Some(pid) = pid
                 && let Err(error) = kill_process(pid, Signal::TERM)
             {
                 eprintln!(
-                    "{} (pid {}): cannot be told to stop: {error}",
+                    "cannot stop {} (pid {}): {error}",
                     child.process.name, child.pid
                 );
             }
@@ -152,28 +151,28 @@ impl Children {
         for child in self.running.iter_mut().filter(|child| child.ended.is_none()) {
             if tokio::time::timeout_at(deadline, child.child.wait()).await.is_err() {
                 eprintln!(
-                    "{} (pid {}) did not stop in time and is killed",
+                    "{} (pid {}) did not stop in time; killing it",
                     child.process.name, child.pid
                 );
-                // The only failure is that it has ended in this moment.
+                // This fails only if the child has just exited.
                 let _ = child.child.kill().await;
             }
         }
     }
 
-    /// The end of each node's log.
+    /// Returns the tail of each child's log.
     pub fn last_lines(&self) -> String {
-        let mut told = String::new();
+        let mut tails = String::new();
         for child in &self.running {
             let log = child.process.file("log");
             let tail = tail(&log).unwrap_or_else(|error| error.to_string());
-            told.push_str(&format!("--- {}\n{}\n", log.display(), tail.trim_end()));
+            tails.push_str(&format!("--- {}\n{}\n", log.display(), tail.trim_end()));
         }
-        told
+        tails
     }
 }
 
-pub(super) fn how(status: ExitStatus) -> String {
+pub(super) fn describe_exit(status: ExitStatus) -> String {
     match (status.signal(), status.code()) {
         (Some(signal), _) => format!("was killed by signal {signal}"),
         (None, Some(code)) => format!("ended with exit code {code}"),

@@ -19,7 +19,7 @@ pub fn write(path: &Path, text: &str, secrecy: Secrecy) -> Result<(), Failure> {
     files::replace(path, text.as_bytes(), secrecy).map_err(|error| {
         Failure::new(
             Exit::Directory,
-            format!("{}: cannot be written: {error}", path.display()),
+            format!("cannot write {}: {error}", path.display()),
         )
     })
 }
@@ -65,7 +65,7 @@ fn write_node(layout: &Layout, mesh: &str, region: &Region, node: &DevNode, foll
     config.mesh.members = Tables(members.collect());
     config.api.listen = SocketAddr::from((Ipv4Addr::LOCALHOST, node.process.port));
     config.raft.listen = SocketAddr::from((Ipv4Addr::LOCALHOST, node.raft_port));
-    // Several nodes share this machine's disk, and what they keep is not worth reserving much for.
+    // Several nodes share this disk and their data is disposable, so a small ballast is enough.
     config.storage.ballast_bytes = 4 << 20;
     config.tls.ca_file = layout.file("ca.crt");
     config.tls.cert_file = node.process.file("crt");

@@ -13,12 +13,12 @@ use crate::exit::{Exit, Failure};
 use super::layout::Layout;
 use super::plan::Plan;
 
-/// Tokens of a mesh that lives for a day or two need not end sooner.
+/// Token lifetime. A development mesh lives for a day or two, so its tokens need not expire sooner.
 const TOKEN_TTL: Duration = Duration::from_secs(30 * 86_400);
 
 const DAYS: u32 = 365;
 
-/// Names a node is reached under on this machine.
+/// The host names of a node on this machine.
 const HOSTS: [&str; 3] = ["127.0.0.1", "::1", "localhost"];
 
 /// Token name, subject, scope. `admin2` is a second person.
@@ -30,7 +30,7 @@ const TOKENS: [(&str, &str, &str); 5] = [
     ("admin2", "dev-admin-2", "mesh.admin"),
 ];
 
-/// What was issued.
+/// The issued credentials.
 #[derive(Debug)]
 pub struct Credentials {
     /// The CA's certificate.
@@ -93,7 +93,7 @@ pub fn is_operator_token(name: &str) -> bool {
     TOKENS.iter().any(|(taken, ..)| *taken == name)
 }
 
-/// Where a token is kept.
+/// Returns the path of a token's file.
 pub fn token_file(layout: &Layout, name: &str) -> PathBuf {
     layout.file("tokens").join(format!("{name}.jwt"))
 }

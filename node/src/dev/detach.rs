@@ -49,7 +49,7 @@ pub async fn start(options: &Options, stop: &mut Stop) -> Result<(), Failure> {
             status = child.wait() => return Err(early_exit(status.map_err(failed)?, &read_log()?)),
             () = tokio::time::sleep(POLL_EVERY) => continue,
             () = tokio::time::sleep_until(deadline) => "timed out",
-            () = stop.asked() => "interrupted",
+            () = stop.received() => "interrupted",
         };
         // Its nodes die with it.
         child.kill().await.map_err(failed)?;
@@ -68,7 +68,7 @@ fn early_exit(status: ExitStatus, output: &str) -> Failure {
         .find(|exit| status.code() == Some(*exit as i32));
     let message = format!(
         "the background process {}\n{}",
-        children::how(status),
+        children::describe_exit(status),
         output.trim_end()
     );
     Failure::new(exit.unwrap_or(Exit::Failed), message)

@@ -16,21 +16,21 @@ use crate::printing::eprintln;
 use super::children;
 use super::layout::Layout;
 
-/// The program that plays them; it is built beside this one, but not packaged.
+/// The program that simulates the peers. It is built next to this one, but not packaged.
 const PROGRAM: &str = "meshkit-fleet";
 
-/// How often it is looked at.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// Interval between checks of the process.
+const POLL_EVERY: Duration = Duration::from_millis(50);
 
-/// How long it may take to stop before it is killed.
+/// Time that the process gets to stop before it is killed.
 const STOP_WITHIN: Duration = Duration::from_secs(5);
 
-/// The fleet to play.
+/// The fleet to simulate.
 #[derive(Clone, Copy, Debug)]
 pub struct Spec {
-    /// How many peers.
+    /// Number of peers.
     pub peers: u32,
-    /// How many shards the namespace [`NAMESPACE`] has.
+    /// Number of shards in the namespace [`NAMESPACE`].
     pub shards: u32,
     /// The load that the peers report.
     pub load: Option<LoadPattern>,
@@ -39,7 +39,7 @@ pub struct Spec {
 /// The namespace that the peers serve.
 pub const NAMESPACE: &str = "demo";
 
-/// The zones that they are spread over.
+/// Number of zones that the peers are spread over.
 const ZONES: u32 = 3;
 
 /// The process. Dropping it kills it.
@@ -51,10 +51,10 @@ pub struct Fleet {
     reported: bool,
 }
 
-/// Where the program is.
+/// Returns the path of `meshkit-fleet`.
 ///
 /// # Errors
-/// When it is not beside this one.
+/// The program is not in this program's directory.
 pub fn program() -> Result<PathBuf, Failure> {
     let path = super::plan::program()?.with_file_name(PROGRAM);
     if path.is_file() {
@@ -69,7 +69,7 @@ pub fn program() -> Result<PathBuf, Failure> {
 }
 
 impl Fleet {
-    /// Starts it. As for the nodes, this has to be called on the process's main thread.
+    /// Starts the process. As with the nodes, call this on the main thread.
     pub fn start(layout: &Layout, program: &Path, mesh: &str, context: &Path, spec: Spec) -> Result<Self, Failure> {
         let (log, ready) = (layout.file("fleet.log"), layout.file("fleet.json"));
         let failed = |what: &Path| {
@@ -92,7 +92,7 @@ impl Fleet {
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(File::create(&log).map_err(failed(&log))?)
-            // Ctrl-C is for us alone; we tell it.
+            // A separate process group keeps Ctrl-C from the child. This process stops it itself.
             .process_group(0)
             .kill_on_drop(true)
             .spawn()
@@ -108,34 +108,34 @@ impl Fleet {
     /// Waits until all peers are alive and every shard is served.
     ///
     /// # Errors
-    /// When it ends before, or after `deadline`.
+    /// The process exits first, or `deadline` passes.
     pub async fn ready(&mut self, deadline: Instant) -> Result<(), String> {
         while !self.ready.exists() {
             if let Ok(Some(status)) = self.child.try_wait() {
                 return Err(format!(
-                    "the simulated peers have {}\n{}",
-                    children::how(status),
+                    "the simulated peers' process {}\n{}",
+                    children::describe_exit(status),
                     self.last_lines()
                 ));
             }
             if Instant::now() >= deadline {
-                let told = self.last_lines();
+                let tail = self.last_lines();
                 return Err(format!(
-                    "the peers are not all alive, or not every shard is served\n{told}"
+                    "the peers are not all alive, or not every shard is served\n{tail}"
                 ));
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_EVERY).await;
         }
         Ok(())
     }
 
-    /// Says so when it ends, until `stop` resolves. It is not started again.
+    /// Reports an exit of the process, until `stop` resolves. Does not restart it.
     pub async fn watch_until(&mut self, stop: impl Future<Output = ()>) {
         tokio::pin!(stop);
         loop {
             tokio::select! {
                 () = &mut stop => return,
-                () = tokio::time::sleep(LOOK_EVERY) => self.report(),
+                () = tokio::time::sleep(POLL_EVERY) => self.report(),
             }
         }
     }
@@ -146,13 +146,13 @@ impl Fleet {
         {
             eprintln!(
                 "the simulated peers' process {}; its log is {}",
-                children::how(status),
+                children::describe_exit(status),
                 self.log.display()
             );
         }
     }
 
-    /// Asks it to stop, and kills it if it does not in time.
+    /// Sends SIGTERM, and kills the process if it does not stop in time.
     pub async fn stop(&mut self) {
         let pid = self
             .child
@@ -162,10 +162,10 @@ impl Fleet {
         if let Some(pid) = pid
             && let Err(error) = kill_process(pid, Signal::TERM)
         {
-            eprintln!("the simulated peers cannot be told to stop: {error}");
+            eprintln!("cannot stop the simulated peers: {error}");
         }
         if tokio::time::timeout(STOP_WITHIN, self.child.wait()).await.is_err() {
-            // The only failure is that it has ended in this moment.
+            // This fails only if the process has just exited.
             let _ = self.child.kill().await;
         }
     }

@@ -1,10 +1,10 @@
 //! The directory of a development mesh.
 //!
 //! ```text
-//! <dir>/.meshkit-dev         says that the directory is ours to delete; locked while in use
+//! <dir>/.meshkit-dev         marks the directory as safe to delete; locked while in use
 //! <dir>/.starting            present until the mesh is ready; the next run then needs no --fresh
 //! <dir>/dev.json             everything a program needs to use the mesh, once it is ready
-//! <dir>/context.toml         the same for the mesh CLI
+//! <dir>/context.toml         a context for the mesh CLI
 //! <dir>/<service>.toml       a context with the service's join credential
 //! <dir>/dev.pid, dev.log     with --detach: the background process and its output
 //! <dir>/ca.crt, ca.key       the mesh's certificate authority
@@ -29,7 +29,7 @@ const MARKER: &str = ".meshkit-dev";
 /// Marks a mesh that never became ready, and so holds no data of its user.
 const STARTING: &str = ".starting";
 
-/// What the marker file says to whoever finds it.
+/// The content of the marker file.
 const MARKER_TEXT: &str = "This directory belongs to `meshkit-node dev`, which deletes it when told --fresh.\n";
 
 /// A directory in use by a development mesh.
@@ -40,7 +40,8 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// Takes the directory into use. It has to be absent or empty, or left by a failed start, or ours and `fresh` given.
+    /// Locks and prepares the directory. It must be absent, empty, left by a failed start, or an earlier development
+    /// mesh with `fresh` set.
     pub fn prepare(directory: &Path, fresh: bool) -> Result<Self, Failure> {
         let failed = |doing: &str, error: &io::Error| {
             Failure::new(Exit::Directory, format!("{}: {doing}: {error}", directory.display()))
@@ -57,7 +58,7 @@ impl Layout {
                     ),
                 ));
             }
-            // The marker goes last: a deletion that was interrupted can be repeated.
+            // Delete the marker last, so that an interrupted deletion can be repeated.
             empty(directory, &marker).map_err(|error| failed("cannot be emptied", &error))?;
             drop(held);
         } else if !is_empty(directory).map_err(|error| failed("cannot be read", &error))? {
@@ -70,7 +71,7 @@ impl Layout {
                 ),
             ));
         }
-        folders::create(directory).map_err(|error| failed("cannot be made", &error))?;
+        folders::create(directory).map_err(|error| failed("cannot be created", &error))?;
         let root = directory
             .canonicalize()
             .map_err(|error| failed("cannot be used", &error))?;
@@ -89,7 +90,7 @@ impl Layout {
         Ok(Self { root, _lock: lock })
     }
 
-    /// Takes a directory into use that another process has prepared.
+    /// Locks a directory that another process has prepared.
     pub fn adopt(directory: &Path) -> Result<Self, Failure> {
         let root = directory
             .canonicalize()
@@ -105,17 +106,17 @@ impl Layout {
             .map_err(|error| Failure::new(Exit::Directory, format!("cannot remove {}: {error}", file.display())))
     }
 
-    /// A file or directory right below the root.
+    /// Returns the path of an entry directly in the root.
     pub fn file(&self, name: &str) -> PathBuf {
         self.root.join(name)
     }
 
-    /// Makes a directory that only its owner can look into.
+    /// Creates a directory that only its owner can access.
     pub fn make(&self, directory: &Path) -> Result<(), Failure> {
         folders::create(directory).map_err(|error| {
             Failure::new(
                 Exit::Directory,
-                format!("{}: cannot be made: {error}", directory.display()),
+                format!("cannot create {}: {error}", directory.display()),
             )
         })
     }
@@ -125,7 +126,7 @@ fn hold(marker: &Path, directory: &Path) -> Result<File, Failure> {
     let failed = |error: io::Error| {
         Failure::new(
             Exit::Directory,
-            format!("{}: cannot be locked: {error}", marker.display()),
+            format!("cannot lock {}: {error}", marker.display()),
         )
     };
     let file = File::open(marker).map_err(failed)?;

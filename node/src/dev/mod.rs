@@ -1,12 +1,14 @@
 //! `meshkit-node dev`: a whole mesh on this machine, in real processes with real TLS.
 //!
-//! Read [`run`] from the top: it lays out a directory, issues certificates and tokens, writes a
-//! configuration per node, starts the nodes as children, waits until they are ready, says so in
-//! `dev.json`, and then only watches. A child that dies is reported, never started again: this
-//! is for trying what a mesh does when nodes die. With `--peers`, one more child plays data-plane
-//! peers that own and serve the shards of a namespace, and ready means that every shard is served.
-//! With `--regions`, ready also means that every passive cluster can take over.
-//! With `--service`, it means that the service's namespace is active and processes can join.
+//! [`run`] prepares a directory, issues certificates and tokens, and writes a configuration per node. It starts the
+//! nodes as children, waits until they are ready, writes `dev.json`, and then only monitors them. A dead child is
+//! reported but never restarted, so that users can experiment with node failures.
+//!
+//! The mesh is ready when its nodes are. Some flags add conditions:
+//!
+//! - `--peers`: one more child simulates data-plane peers, and every shard of their namespace must be served.
+//! - `--regions`: every passive cluster must be able to take over.
+//! - `--service`: the service's namespace must be active, so that processes can join.
 
 mod api;
 mod children;
@@ -40,7 +42,7 @@ use layout::Layout;
 use plan::Plan;
 pub use service::Ownership;
 
-/// How long all nodes together may take to become ready.
+/// Timeout for the whole mesh to become ready.
 const READY_WITHIN: Duration = Duration::from_secs(45);
 
 /// The fencing of a development mesh.
@@ -52,10 +54,10 @@ pub enum Fencing {
     Manual,
 }
 
-/// How a development mesh is made.
+/// Arguments of `meshkit-node dev`.
 #[derive(Clone, Debug, Args)]
 pub struct Options {
-    /// How many nodes each cluster has.
+    /// Number of nodes in each cluster.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     pub nodes: u16,
     /// Number of regions. The cluster dev-1 is active; dev-2 and later ones are passive and can take over.
@@ -64,14 +66,14 @@ pub struct Options {
     /// Fencing for an emergency failover [default: lease with several regions, else manual]
     #[arg(long, value_name = "HOW", ignore_case = true)]
     pub fencing: Option<Fencing>,
-    /// Where everything is kept. Has to be absent, empty or left by a failed start, unless --fresh is given.
+    /// Directory for all files of the mesh. Must be absent, empty or left by a failed start, unless --fresh is given.
     #[arg(long, default_value = "./.meshkit-dev", value_parser = crate::args::output_path())]
     pub data_dir: PathBuf,
     /// Node n (from 1) of region r (from 0) listens at this port + 10r + n, and for Raft 100 above that. The witness
     /// listens at this port. 0 picks free ports.
     #[arg(long, default_value_t = 7400, value_parser = ports::base)]
     pub base_port: u16,
-    /// Play so many data-plane peers, in three zones: registered, with heartbeats, serving shards.
+    /// Simulate this many data-plane peers in three zones. They register, send heartbeats and serve shards.
     #[arg(long, group = "namespace", value_parser = clap::value_parser!(u32).range(1..=2_000))]
     pub peers: Option<u32>,
     /// Create a namespace of this name for your own processes to join, and the context NAME.toml with their credential.
@@ -92,7 +94,7 @@ pub struct Options {
     /// Make the peers report load in this pattern. Without it, a peer's load is its number of shards.
     #[arg(long, requires = "peers", value_name = "PATTERN", ignore_case = true)]
     pub load: Option<LoadPattern>,
-    /// Delete what an earlier development mesh left in the directory.
+    /// Delete an earlier development mesh in the directory.
     #[arg(long)]
     pub fresh: bool,
     /// Return once the mesh is ready, and leave it running. dev.pid in the directory has the process id that stops it.
@@ -126,14 +128,14 @@ fn parse_id(text: &str) -> Result<String, String> {
     if is_id(text) {
         Ok(text.to_owned())
     } else {
-        Err("not an id: lower-case letters, digits, `.`, `_`, `-`".to_owned())
+        Err("not an id: use lower-case letters, digits, `.`, `_` and `-`".to_owned())
     }
 }
 
-/// Runs a development mesh until it is told to stop.
+/// Runs a development mesh until SIGTERM or SIGINT.
 ///
 /// # Errors
-/// When the directory cannot be used, a port is taken, or the nodes do not become ready in time.
+/// The directory cannot be used, a port is taken, or the nodes do not become ready in time.
 pub async fn run(options: &Options) -> Result<(), Failure> {
     let mut stop = crate::signals::Stop::listen()?;
     let spec = options.fleet();
@@ -169,7 +171,7 @@ pub async fn run(options: &Options) -> Result<(), Failure> {
     let outcome = tokio::select! {
         ready = begin => ready,
         () = children.all_dead() => Err("every node has died".to_owned()),
-        () = stop.asked() => {
+        () = stop.received() => {
             children.stop().await;
             return Ok(());
         }
@@ -184,28 +186,28 @@ pub async fn run(options: &Options) -> Result<(), Failure> {
         ));
     }
 
-    let told = summary::Summary {
+    let summary = summary::Summary {
         plan: &plan,
         children: &children,
         context: &context,
         credentials: &credentials,
         fleet: spec,
     };
-    told.announce(&layout, options.detached)?;
-    supervise(children, fleet, stop.asked()).await;
+    summary.announce(&layout, options.detached)?;
+    supervise(children, fleet, stop.received()).await;
     // A stale id could name another process later. The file exists only after --detach.
     drop(std::fs::remove_file(layout.file(detach::PID_FILE)));
     Ok(())
 }
 
-/// Reports children that end until `asked` resolves, then stops the others.
-async fn supervise(mut children: Children, mut fleet: Option<Fleet>, asked: impl Future<Output = ()>) {
+/// Reports exiting children until `stop` resolves, then stops the others.
+async fn supervise(mut children: Children, mut fleet: Option<Fleet>, stop: impl Future<Output = ()>) {
     match &mut fleet {
         Some(fleet) => {
-            children.watch_until(fleet.watch_until(asked)).await;
+            children.watch_until(fleet.watch_until(stop)).await;
             fleet.stop().await;
         }
-        None => children.watch_until(asked).await,
+        None => children.watch_until(stop).await,
     }
     eprintln!("Stopping the nodes");
     children.stop().await;

@@ -170,5 +170,5 @@ impl Process {
 
 /// Returns the path of this program.
 pub fn program() -> Result<PathBuf, Failure> {
-    std::env::current_exe().map_err(|error| Failure::new(Exit::Failed, format!("this program's own file: {error}")))
+    std::env::current_exe().map_err(|error| Failure::new(Exit::Failed, format!("cannot locate this program: {error}")))
 }

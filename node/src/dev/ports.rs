@@ -1,20 +1,20 @@
-//! Which ports the nodes listen on.
+//! Port selection for the nodes.
 
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 
 use crate::exit::{Exit, Failure};
 
-/// Where free ports are looked for: below what the system hands out to outgoing connections
-/// (from 32768), so that no connection sits on a node's port while that node is down.
+/// The range searched for free ports. It lies below the ephemeral range (from 32768), so that no outgoing connection
+/// takes a stopped node's port.
 const FREE: std::ops::Range<u16> = 10_000..32_000;
 
-/// How often a free port is looked for before giving up.
+/// Maximum number of attempts to find a free port.
 const ATTEMPTS: u32 = 10_000;
 
-/// Reads `--base-port`.
+/// Parses `--base-port`.
 pub fn base(text: &str) -> Result<u16, String> {
     let port: u16 = text.parse().map_err(|_| format!("{text:?} is not a port"))?;
-    // The highest node's Raft port has to be one too.
+    // Leave room for the Raft port of the highest node.
     if port == 0 || (1_024..=65_000).contains(&port) {
         Ok(port)
     } else {
@@ -50,7 +50,7 @@ impl Ports {
     }
 }
 
-/// Whether HTTP/3 finds the same port.
+/// Returns true if the port is free for UDP, which HTTP/3 needs.
 fn udp_is_free(port: u16) -> bool {
     UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).is_ok()
 }
@@ -59,7 +59,7 @@ fn free(held: &mut Vec<TcpListener>) -> Result<u16, Failure> {
     for _ in 0..ATTEMPTS {
         let mut random = [0_u8; 2];
         aws_lc_rs::rand::fill(&mut random)
-            .map_err(|_| Failure::new(Exit::Failed, "the operating system gives no randomness"))?;
+            .map_err(|_| Failure::new(Exit::Failed, "cannot get random bytes from the operating system"))?;
         let port = FREE.start + u16::from_be_bytes(random) % (FREE.end - FREE.start);
         if let Ok(listener) = TcpListener::bind((Ipv4Addr::LOCALHOST, port))
             && udp_is_free(port)
@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ports_follow_the_rule_or_are_free_and_different() {
+    fn taken_port_is_rejected_and_free_ports_are_distinct() {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let taken = listener.local_addr().unwrap().port();
         assert!(

@@ -74,7 +74,7 @@ pub struct Summary<'s> {
     pub context: &'s Path,
     /// Certificates and tokens.
     pub credentials: &'s Credentials,
-    /// The simulated peers, where there are any.
+    /// The simulated peers, if any.
     pub fleet: Option<fleet::Spec>,
 }
 
@@ -97,7 +97,7 @@ impl Summary<'_> {
         Ok(())
     }
 
-    /// Writes `dev.json`, whole or not at all. It holds tokens: only its owner can read it.
+    /// Writes `dev.json` atomically. It contains tokens, so only its owner can read it.
     fn write(&self, layout: &Layout) -> Result<(), Failure> {
         let program = plan::program()?.display().to_string();
         let describe = |process: &Process| FileProcess {
@@ -137,7 +137,7 @@ impl Summary<'_> {
         write(&layout.file("dev.json"), &format!("{text}\n"), Secrecy::Secret)
     }
 
-    /// Says what runs and what to do next.
+    /// Prints the running processes and suggested next commands.
     fn print(&self, heading: &str) {
         let Plan {
             mesh,

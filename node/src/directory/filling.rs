@@ -1,7 +1,7 @@
-//! An empty directory that is being filled with a restored mesh.
+//! A data directory that a restore is writing to.
 //!
-//! Until it is whole there is a file [`UNFINISHED`] in it and no `IDENTITY`: no node starts on it, and the restore can
-//! be run again.
+//! Until the restore is complete, the directory has the file [`UNFINISHED`] and no `IDENTITY`. No node starts on it,
+//! and the restore can be repeated.
 
 use std::fs::File;
 use std::io;
@@ -13,41 +13,41 @@ use crate::config::Config;
 use crate::exit::Failure;
 use crate::folders;
 
-/// Says that a restore was begun and not finished.
+/// Marks an unfinished restore.
 const UNFINISHED: &str = "RESTORING";
 
-/// The same while it is being written.
-const BEGINNING: &str = "RESTORING.new";
+/// The temporary name of [`UNFINISHED`] while it is being written.
+const PARTIAL_UNFINISHED: &str = "RESTORING.new";
 
-/// What a restore that was not finished may have left: all of it is made again.
-const LEFT: [&str; 3] = ["log", "state", "IDENTITY"];
+/// Entries that an unfinished restore may have left. The next restore recreates them.
+const LEFTOVERS: [&str; 3] = ["log", "state", "IDENTITY"];
 
-/// An identity that was never finished.
-const NAMELESS: &str = "IDENTITY.new";
+/// The temporary name of `IDENTITY` while it is being written.
+const PARTIAL_IDENTITY: &str = "IDENTITY.new";
 
-/// What the file says to whoever finds it.
+/// The content of [`UNFINISHED`].
 const TEXT: &str = "A restore was begun here and not finished. Run `meshkit-node restore` again.\n";
 
-/// A directory that nobody but this process uses, and that no node can be started on yet.
+/// A locked directory that is being restored. No node can start on it yet.
 #[derive(Debug)]
-pub struct Filling {
+pub struct RestoreDirectory {
     path: PathBuf,
     marker: Marker,
     _lock: File,
 }
 
-impl Filling {
-    /// Takes an empty directory, or one whose restore was not finished.
+impl RestoreDirectory {
+    /// Locks a directory that is empty or holds an unfinished restore.
     ///
     /// # Errors
-    /// Exit 3 when there is anything in it, or it is in use.
+    /// Exit 3 if it has other content or is in use.
     pub fn begin(config: &Config) -> Result<Self, Failure> {
         let path = &config.node.data_dir;
         let lock = lock(path)?;
         let unfinished = is_unfinished(path);
         if !unfinished && let Some(marker) = read_marker(path)? {
             let why = format!(
-                "holds the data of node {} of cluster {} of mesh {}; restore only fills an empty one",
+                "holds the data of node {} of cluster {} of mesh {}; restore needs an empty directory",
                 marker.node, marker.cluster, marker.mesh
             );
             return Err(refused(path, &why));
@@ -56,15 +56,15 @@ impl Filling {
         for entry in std::fs::read_dir(path).map_err(unreadable)? {
             let entry = entry.map_err(unreadable)?;
             let name = entry.file_name();
-            if name == "LOCK" || name == UNFINISHED || name == BEGINNING || folders::belongs_to_file_system(&name) {
+            if name == "LOCK" || name == UNFINISHED || name == PARTIAL_UNFINISHED || folders::belongs_to_file_system(&name) {
                 continue;
             }
-            // A node that was killed when it first started leaves that much, and nothing else.
-            let nobody = name == NAMELESS;
-            let left = unfinished && LEFT.iter().any(|left| name == *left);
-            if !(nobody || left) {
+            // A node that was killed during its first start leaves only this file.
+            let is_partial_identity = name == PARTIAL_IDENTITY;
+            let left = unfinished && LEFTOVERS.iter().any(|left| name == *left);
+            if !(is_partial_identity || left) {
                 let why = format!(
-                    "is not empty: {} is in it; restore only fills an empty one",
+                    "is not empty: {} is in it; restore needs an empty directory",
                     name.display()
                 );
                 return Err(refused(path, &why));
@@ -75,7 +75,7 @@ impl Filling {
             } else {
                 std::fs::remove_file(&left)
             };
-            removed.map_err(|error| disk(path, "what an unfinished restore left cannot be removed", &error))?;
+            removed.map_err(|error| disk(path, "cannot remove the files of an unfinished restore", &error))?;
         }
         files::replace(&path.join(UNFINISHED), TEXT.as_bytes(), Secrecy::Public)
             .map_err(|error| disk(path, "cannot be written to", &error))?;
@@ -89,15 +89,15 @@ impl Filling {
         })
     }
 
-    /// Where a store is kept.
+    /// Returns the path of a store.
     pub fn store(&self, name: &str) -> PathBuf {
         self.path.join(name)
     }
 
-    /// Makes it the directory of the node that founds the restored cluster. The stores have to be closed and synced.
+    /// Marks the directory as that of the restored cluster's founder. The stores must be closed and synced.
     ///
     /// # Errors
-    /// Exit 5 when it cannot be written.
+    /// Exit 5 if the directory cannot be written.
     pub fn done(self) -> Result<(), Failure> {
         write_marker(&self.path, &self.marker)?;
         let unfinished = self.path.join(UNFINISHED);
@@ -107,7 +107,7 @@ impl Filling {
     }
 }
 
-/// Whether a restore was begun in a directory and not finished.
+/// Returns true if the directory holds an unfinished restore.
 pub(super) fn is_unfinished(path: &Path) -> bool {
     path.join(UNFINISHED).exists()
 }
@@ -126,10 +126,10 @@ mod tests {
     }
 
     #[test]
-    fn only_an_empty_directory_is_filled_and_none_is_used_half_full() {
+    fn restore_needs_empty_directory_and_unfinished_one_cannot_be_opened() {
         let dir = tempfile::tempdir().unwrap();
         let config = config(dir.path());
-        let filling = Filling::begin(&config).unwrap();
+        let filling = RestoreDirectory::begin(&config).unwrap();
         std::fs::create_dir(filling.store("log")).unwrap();
         std::fs::write(filling.store("log").join("half"), "x").unwrap();
         drop(filling);
@@ -141,26 +141,26 @@ mod tests {
             assert!(refused.message.contains("restore"), "{refused}");
         }
 
-        let again = Filling::begin(&config).unwrap();
+        let again = RestoreDirectory::begin(&config).unwrap();
         assert!(!again.store("log").exists());
         again.done().unwrap();
         assert!(DataDirectory::open(&config).unwrap().marker().founder);
-        let refused = Filling::begin(&config).unwrap_err();
+        let refused = RestoreDirectory::begin(&config).unwrap_err();
         assert_eq!(refused.exit, Exit::Directory);
         assert!(refused.message.contains("holds the data of node 1"), "{refused}");
     }
 
     #[test]
-    fn it_may_be_ended_at_any_step_and_begun_again() {
+    fn interrupted_restore_can_be_repeated() {
         let dir = tempfile::tempdir().unwrap();
         let config = config(dir.path());
-        // While the first file was written, for lack of space say.
-        std::fs::write(dir.path().join(BEGINNING), "A rest").unwrap();
-        std::fs::write(dir.path().join(NAMELESS), "meshkit-da").unwrap();
-        let filling = Filling::begin(&config).unwrap();
-        assert!(!dir.path().join(BEGINNING).exists());
-        // With the marker half written, and with the marker there and the note of what is unfinished too.
-        std::fs::write(dir.path().join(NAMELESS), "meshkit-da").unwrap();
+        // The restore stopped while writing its first file, for example on a full disk.
+        std::fs::write(dir.path().join(PARTIAL_UNFINISHED), "A rest").unwrap();
+        std::fs::write(dir.path().join(PARTIAL_IDENTITY), "meshkit-da").unwrap();
+        let filling = RestoreDirectory::begin(&config).unwrap();
+        assert!(!dir.path().join(PARTIAL_UNFINISHED).exists());
+        // The restore stopped with a partial marker, a complete marker and the `RESTORING` file all present.
+        std::fs::write(dir.path().join(PARTIAL_IDENTITY), "meshkit-da").unwrap();
         write_marker(dir.path(), &filling.marker).unwrap();
         drop(filling);
         let refused = DataDirectory::open(&config).unwrap_err();
@@ -168,7 +168,7 @@ mod tests {
             refused.exit == Exit::Directory && refused.message.contains("restore"),
             "{refused}"
         );
-        Filling::begin(&config).unwrap().done().unwrap();
+        RestoreDirectory::begin(&config).unwrap().done().unwrap();
         assert!(DataDirectory::open(&config).unwrap().marker().founder);
     }
 
@@ -178,8 +178,8 @@ mod tests {
             |config| drop(DataDirectory::init(config).unwrap()),
             |config| drop(DataDirectory::open(config).unwrap()),
             |config| {
-                drop(Filling::begin(config).unwrap());
-                Filling::begin(config).unwrap().done().unwrap();
+                drop(RestoreDirectory::begin(config).unwrap());
+                RestoreDirectory::begin(config).unwrap().done().unwrap();
             },
         ];
         for take_into_use in users {
@@ -193,10 +193,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_in_the_way_is_named_and_left_alone() {
+    fn unrelated_file_is_reported_and_kept() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("thesis"), "x").unwrap();
-        let refused = Filling::begin(&config(dir.path())).unwrap_err();
+        let refused = RestoreDirectory::begin(&config(dir.path())).unwrap_err();
         assert!(refused.message.contains("thesis is in it"), "{refused}");
         assert!(dir.path().join("thesis").exists());
     }

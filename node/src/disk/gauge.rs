@@ -1,30 +1,30 @@
-//! What a measurement of the disk means. Pure.
+//! Evaluates a disk measurement against the thresholds. Does no I/O.
 
 use raft::DiskSpace;
 
 use super::Space;
 
-/// When there is too little space, and how much is held in reserve.
+/// The low-space thresholds and the size of the reserve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Marks {
-    /// Below this many free bytes no mutations are taken …
+    /// Below this many free bytes, mutations are rejected.
     pub soft_bytes: u64,
-    /// … or below this share of the disk, whichever is more.
+    /// The soft mark in percent of the disk. The larger of this and `soft_bytes` applies.
     pub soft_percent: u64,
-    /// Below this many the reserve is given up.
+    /// Below this many free bytes, the reserve is released.
     pub hard_bytes: u64,
-    /// How large the reserve is.
+    /// Size of the reserve.
     pub ballast_bytes: u64,
 }
 
-/// What is to be done with the reserve.
+/// The action to take on the reserve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reserve {
-    /// Nothing.
+    /// Leave it unchanged.
     Keep,
-    /// Give its space back.
+    /// Release its space.
     Release,
-    /// Make it whole.
+    /// Resize it to the configured size.
     Make,
 }
 
@@ -35,9 +35,11 @@ impl Marks {
     }
 }
 
-/// Judges a measurement. What the reserve lacks is not free: otherwise giving it up would look like space that came
-/// back. Too little stays too little until a quarter more than the mark is free.
-pub fn judge(marks: &Marks, space: Space, reserved_bytes: u64, was_short: bool) -> (DiskSpace, Reserve) {
+/// Evaluates a measurement.
+///
+/// Bytes missing from the reserve do not count as free, or releasing it would look like recovered space. A low-space
+/// condition lasts until the free space is 25 % above the mark.
+pub fn evaluate(marks: &Marks, space: Space, reserved_bytes: u64, was_short: bool) -> (DiskSpace, Reserve) {
     let mark = marks.soft(space.total_bytes);
     let missing = marks.ballast_bytes.saturating_sub(reserved_bytes);
     let free = space.free_bytes.saturating_sub(missing);
@@ -74,18 +76,18 @@ mod tests {
             free_bytes,
             total_bytes: 10_000,
         };
-        let (found, reserve) = judge(&MARKS, space, reserved, was_short);
+        let (found, reserve) = evaluate(&MARKS, space, reserved, was_short);
         (found.short, reserve)
     }
 
     #[test]
-    fn a_disk_that_fills_and_empties() {
+    fn thresholds_apply_with_hysteresis_as_disk_fills_and_empties() {
         assert_eq!(at(5_000, 0, false), (false, Reserve::Make));
         assert_eq!(at(400, 50, false), (false, Reserve::Keep));
         assert_eq!(at(399, 50, false), (true, Reserve::Keep));
         assert_eq!(at(100, 50, true), (true, Reserve::Keep));
         assert_eq!(at(99, 50, true), (true, Reserve::Release));
-        // What was given up is no space that came back.
+        // The released ballast does not count as recovered space.
         assert_eq!(at(149, 0, true), (true, Reserve::Keep));
         assert_eq!(at(449, 50, true), (true, Reserve::Keep));
         assert_eq!(at(549, 0, true), (true, Reserve::Keep));
@@ -94,13 +96,13 @@ mod tests {
     }
 
     #[test]
-    fn the_larger_mark_counts_and_a_ballast_of_another_size_is_made_anew() {
+    fn larger_mark_applies_and_ballast_is_resized() {
         let large = Space {
             free_bytes: 900,
             total_bytes: 100_000,
         };
         assert!(
-            judge(&MARKS, large, 50, false).0.short,
+            evaluate(&MARKS, large, 50, false).0.short,
             "one percent of it is more than 400"
         );
         assert_eq!(at(5_000, 70, false), (false, Reserve::Make));
@@ -112,6 +114,6 @@ mod tests {
             free_bytes: 5_000,
             total_bytes: 10_000,
         };
-        assert_eq!(judge(&none, space, 0, false).1, Reserve::Keep);
+        assert_eq!(evaluate(&none, space, 0, false).1, Reserve::Keep);
     }
 }

@@ -1,8 +1,8 @@
 //! `meshkit-node join`: a node that an operator invited becomes a member.
 //!
-//! The token says whom to believe: mesh, cluster, members and authorities. It is checked against the configuration and
-//! the node's own files before anything is changed or anybody is spoken to. Then the node runs as any other does, and
-//! asks to be taken in meanwhile; once it is a member the token has done its part, and `--config` alone starts it.
+//! The token names the mesh, cluster, members and CAs to trust. The node checks it against its configuration and files
+//! before it changes anything or connects. It then starts as usual and sends join requests. Once it is a member, it no
+//! longer needs the token, and `--config` alone starts it.
 
 mod progress;
 
@@ -18,10 +18,10 @@ use crate::config::Config;
 use crate::exit::{Exit, Failure};
 use crate::printing::println;
 
-/// How long a node asks before it gives up. The same command may be given again.
+/// Timeout for joining. The command can be repeated afterwards.
 const JOIN_WITHIN: Duration = Duration::from_secs(120);
 
-/// A token that is good for this node, as far as the node can tell.
+/// A join token that has passed the node's local checks.
 #[derive(Debug)]
 pub struct Joining {
     node: NodeId,
@@ -33,13 +33,13 @@ impl Joining {
     /// Reads a token and checks that it is meant for the node of `config`.
     ///
     /// # Errors
-    /// Exit 2: the file holds no token, or that of another node, cluster or mesh.
+    /// Exit 2 if the file holds no token, or the token is for another node, cluster or mesh.
     pub fn read(config: &Config, file: &Path) -> Result<Self, Failure> {
         let wrong = |why: String| Failure::new(Exit::Config, format!("{}: {why}", file.display()));
         let size = std::fs::metadata(file).map_err(|error| wrong(error.to_string()))?.len();
         // UTF-16 takes two bytes for each character.
         if size > 2 * TOKEN_BYTES_MAX as u64 {
-            return Err(wrong(format!("is {size} bytes long, so it is no join token")));
+            return Err(wrong(format!("is {size} bytes long, too long for a join token")));
         }
         let bytes = std::fs::read(file).map_err(|error| wrong(error.to_string()))?;
         let text = api_input::text::decode(&bytes).map_err(|error| wrong(error.to_string()))?;
@@ -78,8 +78,8 @@ impl Joining {
         })
     }
 
-    /// Checks that this node trusts no authority but those that the token names: who holds another's key could pass for
-    /// a member.
+    /// Checks that this node trusts only CAs that the token names. The holder of another CA's key could impersonate a
+    /// member.
     ///
     /// # Errors
     /// Exit 2, naming the authority.
@@ -89,22 +89,22 @@ impl Joining {
             Some(foreign) => Err(Failure::new(
                 Exit::Config,
                 format!(
-                    "`tls.ca_file` holds an authority with the SHA-256 fingerprint {foreign}, which is none of those that \
-                     the cluster goes by. Use the cluster's own bundle; where its authority is being rotated, invite the \
+                    "`tls.ca_file` holds an authority with the SHA-256 fingerprint {foreign}, which is not one that \
+                     the cluster trusts. Use the cluster's own bundle. If its authority is being rotated, invite the \
                      node again after the cluster trusts the new one"
                 ),
             )),
         }
     }
 
-    /// The only nodes to speak with before this one has a membership.
+    /// Returns the only nodes to talk to before this node has a membership.
     pub fn pinned(&self) -> Vec<NodeId> {
         self.request.members.iter().map(|(node, _)| *node).collect()
     }
 }
 
-/// Has the node taken in, and shows how it catches up. Resolves only where it is not taken in.
-pub(crate) async fn refused(joining: Option<Joining>, handle: &Handle) -> Failure {
+/// Joins the cluster and prints the catch-up progress. Resolves only if joining fails.
+pub(crate) async fn until_failure(joining: Option<Joining>, handle: &Handle) -> Failure {
     let Some(joining) = joining else {
         return std::future::pending().await;
     };
@@ -129,17 +129,17 @@ impl Joining {
         println!("node {} asks to join: {}", self.node, members.join(", "));
         match handle.join(&self.request, Instant::now() + JOIN_WITHIN).await {
             Ok(()) => {
-                println!("node {} is a member now, and receives the log", self.node);
+                println!("node {} has joined and is receiving the log", self.node);
                 Ok(())
             }
             Err(JoinError::Fatal(fatal)) => Err(fatal.into()),
             Err(error @ (JoinError::Refused { .. } | JoinError::Shut { .. })) => Err(Failure::new(
                 Exit::Config,
-                format!("the cluster does not take this node in: {error}"),
+                format!("cannot join the cluster: {error}"),
             )),
             Err(error @ JoinError::Late { .. }) => Err(Failure::new(
                 Exit::Failed,
-                format!("{error}. The same command may be given again"),
+                format!("{error}. Run the same command again to retry"),
             )),
         }
     }
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn an_authority_that_the_token_does_not_name_is_not_believed() {
+    fn authority_missing_from_token_is_rejected() {
         let joining = read(&token().encode().unwrap()).unwrap();
         joining.check_authorities(&["aa".repeat(32)]).unwrap();
         let failure = joining

@@ -1,4 +1,4 @@
-//! How far a new member is.
+//! Prints the catch-up progress of a new member.
 
 use std::time::Duration;
 
@@ -8,21 +8,21 @@ use tokio::time::{Instant, timeout};
 
 use crate::printing::println;
 
-/// Between two lines, where something has changed.
+/// Minimum interval between progress lines.
 const PERIOD: Duration = Duration::from_secs(2);
 
-/// Prints how a new member catches up, until it has, or the node ends.
+/// Prints progress until the member has caught up or the node stops.
 pub(super) async fn show(node: NodeId, handle: &Handle) {
     let mut status = handle.watch_status();
-    let mut said = String::new();
+    let mut printed = String::new();
     let mut next = Instant::now();
     loop {
         let now = status.borrow_and_update().clone();
         if let Some((line, done)) = line(node, &now) {
-            if done || (line != said && Instant::now() >= next) {
+            if done || (line != printed && Instant::now() >= next) {
                 println!("{line}");
                 next = Instant::now() + PERIOD;
-                said = line;
+                printed = line;
             }
             if done {
                 return;
@@ -34,20 +34,20 @@ pub(super) async fn show(node: NodeId, handle: &Handle) {
     }
 }
 
-/// What to say, and whether it is the last.
+/// Returns the progress line, and true if it is the last one.
 fn line(node: NodeId, status: &Status) -> Option<(String, bool)> {
     let committed = status.committed_index?;
     status.leader.as_ref()?;
     let own = status.members.iter().find(|member| member.node == node);
     let Some(own) = own else {
-        return Some((format!("node {node} waits for the log, or a snapshot"), false));
+        return Some((format!("node {node} is waiting for the log or a snapshot"), false));
     };
     match status.applied_index {
         Some(applied) if applied >= committed => {
             let next = if own.voter {
-                "It votes".to_owned()
+                "It is a voter".to_owned()
             } else {
-                format!("It does not vote yet: `mesh members promote {node}`")
+                format!("It is not a voter yet; run `mesh members promote {node}`")
             };
             Some((
                 format!("node {node} has caught up, at log index {applied}. {next}"),

@@ -1,11 +1,11 @@
-//! What is logged: a level for everything, and exceptions by part.
+//! Log filters: a default level, and overrides per component.
 
 use tracing_subscriber::filter::{LevelFilter, Targets};
 
-/// Always logged: what was asked for by a person and changes what is logged.
+/// The target that is always logged: changes of the log level by an operator.
 const ALWAYS: &str = "meshkit::audit";
 
-/// Our own parts: how people call them, and how they sign their lines.
+/// MeshKit's components: their name in a filter, and their `tracing` target.
 const PARTS: [(&str, &str); 7] = [
     ("access", "meshkit::access"),
     ("api_server", "meshkit_api_server"),
@@ -16,7 +16,7 @@ const PARTS: [(&str, &str); 7] = [
     ("meshkit", "meshkit"),
 ];
 
-/// Libraries below us that log.
+/// Third-party libraries that log.
 const LIBRARIES: [&str; 10] = [
     "openraft",
     "h2",
@@ -33,17 +33,17 @@ const LIBRARIES: [&str; 10] = [
 /// A filter as in the configuration: `info`, `raft=debug`, `info,raft=debug,access=off`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Filter {
-    /// For everything that has no exception; absent where the filter does not say.
+    /// The default level, if the filter sets one.
     level: Option<LevelFilter>,
     exceptions: Vec<(String, LevelFilter)>,
 }
 
 impl Filter {
-    /// Reads a filter. An empty one has neither level nor exceptions.
+    /// Parses a filter. An empty filter has no level and no overrides.
     ///
     /// # Errors
-    /// What cannot be understood, and what would be. A part that does not exist is refused: it would silently match
-    /// nothing.
+    /// The filter is invalid; the message lists the valid values. An unknown component is rejected, because it would
+    /// silently match nothing.
     pub fn parse(text: &str) -> Result<Self, String> {
         let mut filter = Self::default();
         if text.trim().is_empty() {
@@ -55,11 +55,11 @@ impl Filter {
                     let why = || format!("`{directive}` is neither a level ({LEVELS}) nor PART=LEVEL");
                     let level = level(directive).ok_or_else(why)?;
                     if filter.level.replace(level).is_some() {
-                        return Err(format!("`{directive}` is a second level for everything; give one"));
+                        return Err(format!("`{directive}` is a second level without a part; give only one"));
                     }
                 }
                 Some((part, word)) => {
-                    let level = level(word).ok_or_else(|| format!("`{word}` is not a level; there are {LEVELS}"))?;
+                    let level = level(word).ok_or_else(|| format!("`{word}` is not a level; use one of {LEVELS}"))?;
                     filter.exceptions.push((target(part.trim())?, level));
                 }
             }
@@ -67,17 +67,17 @@ impl Filter {
         Ok(filter)
     }
 
-    /// Whether it has a level for everything.
+    /// Returns true if the filter sets a default level.
     #[cfg(feature = "rocksdb")]
-    pub(super) fn says_a_level(&self) -> bool {
+    pub(super) fn has_default_level(&self) -> bool {
         self.level.is_some()
     }
 
-    /// What this filter lets through, with `level` where it does not say one itself.
+    /// Returns the enabled targets. `level` applies if the filter sets no default level.
     pub fn targets(&self, level: LevelFilter) -> Targets {
         let level = self.level.unwrap_or(level);
         let quiet = level.min(LevelFilter::INFO);
-        // The libraries below us speak of their own inner life; we say what it means for the node.
+        // Libraries log their internals, so they are kept quiet. The node logs the events that matter to operators.
         let consensus = if level >= LevelFilter::DEBUG {
             LevelFilter::WARN
         } else {
@@ -95,13 +95,13 @@ impl Filter {
 const LEVELS: &str = "off, error, warn, info, debug, trace";
 
 fn level(word: &str) -> Option<LevelFilter> {
-    // The library would take numbers too.
+    // Accept only names: `tracing` would also parse numbers.
     let word = word.trim();
     let known = LEVELS.split(", ").any(|level| level.eq_ignore_ascii_case(word));
     known.then(|| word.parse().ok()).flatten()
 }
 
-/// The target that a part's lines have: `raft::net` is `meshkit_raft::net`.
+/// Returns the `tracing` target of a component: `raft::net` becomes `meshkit_raft::net`.
 fn target(part: &str) -> Result<String, String> {
     let (first, rest) = match part.split_once("::") {
         Some((first, rest)) => (first, format!("::{rest}")),
@@ -121,7 +121,7 @@ fn target(part: &str) -> Result<String, String> {
         return Ok(part.to_owned());
     }
     let parts: Vec<&str> = PARTS.iter().map(|(short, _)| *short).chain(LIBRARIES).collect();
-    Err(format!("there is no part `{part}`; there are {}", parts.join(", ")))
+    Err(format!("there is no part `{part}`; use one of {}", parts.join(", ")))
 }
 
 #[cfg(test)]
@@ -131,7 +131,7 @@ mod tests {
 
     use super::*;
 
-    fn lets(filter: &str, target: &str, level: &Level) -> bool {
+    fn enables(filter: &str, target: &str, level: &Level) -> bool {
         Filter::parse(filter)
             .unwrap()
             .targets(LevelFilter::INFO)
@@ -140,25 +140,25 @@ mod tests {
 
     #[test]
     fn levels_and_exceptions() {
-        assert!(lets("", "meshkit_raft::net", &Level::INFO));
-        assert!(!lets("", "meshkit_raft::net", &Level::DEBUG));
-        assert!(lets("raft=debug", "meshkit_raft::net", &Level::DEBUG));
-        assert!(lets("meshkit_raft=debug", "meshkit_raft::net", &Level::DEBUG));
-        assert!(lets("raft::net=trace", "meshkit_raft::net::conn", &Level::TRACE));
-        assert!(!lets("raft::net=trace", "meshkit_raft::log", &Level::DEBUG));
-        assert!(lets("error, raft = debug", "meshkit_raft", &Level::DEBUG));
-        assert!(!lets("error,raft=debug", "meshkit_node::run", &Level::INFO));
-        assert!(!lets("access=off", "meshkit::access", &Level::ERROR));
-        assert!(lets("DEBUG", "meshkit_node", &Level::DEBUG));
-        assert!(!lets("debug", "h2::proto", &Level::DEBUG));
-        assert!(lets("h2=debug", "h2::proto", &Level::DEBUG));
+        assert!(enables("", "meshkit_raft::net", &Level::INFO));
+        assert!(!enables("", "meshkit_raft::net", &Level::DEBUG));
+        assert!(enables("raft=debug", "meshkit_raft::net", &Level::DEBUG));
+        assert!(enables("meshkit_raft=debug", "meshkit_raft::net", &Level::DEBUG));
+        assert!(enables("raft::net=trace", "meshkit_raft::net::conn", &Level::TRACE));
+        assert!(!enables("raft::net=trace", "meshkit_raft::log", &Level::DEBUG));
+        assert!(enables("error, raft = debug", "meshkit_raft", &Level::DEBUG));
+        assert!(!enables("error,raft=debug", "meshkit_node::run", &Level::INFO));
+        assert!(!enables("access=off", "meshkit::access", &Level::ERROR));
+        assert!(enables("DEBUG", "meshkit_node", &Level::DEBUG));
+        assert!(!enables("debug", "h2::proto", &Level::DEBUG));
+        assert!(enables("h2=debug", "h2::proto", &Level::DEBUG));
         for filter in ["off", "error,meshkit=off", ""] {
-            assert!(lets(filter, ALWAYS, &Level::INFO), "{filter}");
+            assert!(enables(filter, ALWAYS, &Level::INFO), "{filter}");
         }
     }
 
     #[test]
-    fn what_would_silently_match_nothing_is_refused() {
+    fn invalid_filters_are_rejected() {
         for (filter, why) in [
             ("loud", "`loud` is neither a level"),
             ("raft=loud", "`loud` is not a level"),

@@ -1,4 +1,4 @@
-//! The level in force, and for how long.
+//! The active log filter, with temporary overrides.
 
 use std::io::{self, IsTerminal};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,30 +16,30 @@ use super::ring::Ring;
 use crate::config::sections::{Log, LogFormat, LogLevel};
 use crate::traces::Traces;
 
-/// How much of the log is kept in memory.
+/// Size of the in-memory log buffer.
 const KEPT_BYTES: usize = 1 << 20;
 
-/// Changes what is logged. Cloning shares it.
+/// Changes the log filter at runtime. Clones share their state.
 #[derive(Clone, Debug)]
 pub struct Levels {
     handle: reload::Handle<Targets, Registry>,
     state: Arc<Mutex<State>>,
     kept: Ring,
-    /// Whether spans are made for traces.
+    /// True if spans are created for traces.
     traced: bool,
 }
 
 #[derive(Debug)]
 struct State {
     configured: Log,
-    /// The filter that is in force for a while instead.
-    passing: Option<Passing>,
-    /// Of the next one.
+    /// The temporary filter that overrides the configured one.
+    temporary: Option<TemporaryFilter>,
+    /// The sequence number of the latest temporary filter.
     number: u64,
 }
 
 #[derive(Debug)]
-struct Passing {
+struct TemporaryFilter {
     number: u64,
     filter: String,
     until: SystemTime,
@@ -47,29 +47,29 @@ struct Passing {
 }
 
 impl Levels {
-    /// Uses the level and filter of `log` from now on, or from when a filter that was set for a while ends. The format
-    /// stays.
+    /// Applies the level and filter of `log`, immediately or when the temporary filter expires. The format does not
+    /// change.
     pub fn reload(&self, log: &Log) -> Result<(), String> {
         let mut state = self.state();
         let targets = configured(log, self.traced)?;
-        if state.passing.is_none() {
+        if state.temporary.is_none() {
             self.handle.reload(targets).map_err(|error| error.to_string())?;
         }
         state.configured = log.clone();
         Ok(())
     }
 
-    /// Logs by another filter for a while, and goes back by itself; `None`: goes back now. Has to be called within the
-    /// runtime. Answers what is in force.
+    /// Sets a temporary filter for the given duration, or removes it if `change` is `None`. Returns the active filter.
+    /// Must be called inside the runtime.
     ///
     /// # Errors
-    /// What is wrong with the filter; everything then stays as it was.
+    /// The filter is invalid. Nothing changes in that case.
     pub fn set(&self, change: Option<(&str, Duration)>) -> Result<ports::LogLevel, String> {
         let mut state = self.state();
         let Some((filter, within)) = change else {
-            self.go_back(&mut state)?;
+            self.restore_configured(&mut state)?;
             return Ok(ports::LogLevel {
-                filter: shown(&state.configured),
+                filter: configured_filter(&state.configured),
                 until: None,
             });
         };
@@ -82,32 +82,32 @@ impl Levels {
             tokio::time::sleep(within).await;
             levels.end(number);
         });
-        let passing = Passing {
+        let temporary = TemporaryFilter {
             number,
             filter: filter.to_owned(),
             until: SystemTime::now() + within,
             end: end.abort_handle(),
         };
         let answer = ports::LogLevel {
-            filter: passing.filter.clone(),
-            until: Some((shown(&state.configured), passing.until)),
+            filter: temporary.filter.clone(),
+            until: Some((configured_filter(&state.configured), temporary.until)),
         };
-        if let Some(before) = state.passing.replace(passing) {
+        if let Some(before) = state.temporary.replace(temporary) {
             before.end.abort();
         }
         Ok(answer)
     }
 
-    /// What is in force: a filter, and until when; no time where it is the configured one.
+    /// Returns the active filter, and its expiry if it is temporary.
     pub fn in_force(&self) -> (String, Option<SystemTime>) {
         let state = self.state();
-        match &state.passing {
-            Some(passing) => (passing.filter.clone(), Some(passing.until)),
-            None => (shown(&state.configured), None),
+        match &state.temporary {
+            Some(temporary) => (temporary.filter.clone(), Some(temporary.until)),
+            None => (configured_filter(&state.configured), None),
         }
     }
 
-    /// The last lines, and whether older ones have gone.
+    /// Returns the most recent lines, and true if older ones were dropped.
     pub fn lines(&self) -> (String, bool) {
         self.kept.lines()
     }
@@ -116,34 +116,34 @@ impl Levels {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The time of a filter is over, unless another has taken its place.
+    /// Ends the temporary filter `number`, unless another has replaced it.
     fn end(&self, number: u64) {
         let mut state = self.state();
-        if state.passing.as_ref().is_none_or(|passing| passing.number != number) {
+        if state.temporary.as_ref().is_none_or(|temporary| temporary.number != number) {
             return;
         }
-        let went = self.go_back(&mut state);
+        let restored = self.restore_configured(&mut state);
         drop(state);
-        match went {
+        match restored {
             Ok(()) => tracing::info!(target: "meshkit::audit", "the log level is the configured one again"),
-            Err(why) => tracing::error!(%why, "the log level stays as it is"),
+            Err(why) => tracing::error!(%why, "cannot restore the configured log level"),
         }
     }
 
-    fn go_back(&self, state: &mut State) -> Result<(), String> {
+    fn restore_configured(&self, state: &mut State) -> Result<(), String> {
         let targets = configured(&state.configured, self.traced)?;
         self.handle.reload(targets).map_err(|error| error.to_string())?;
-        if let Some(before) = state.passing.take() {
+        if let Some(before) = state.temporary.take() {
             before.end.abort();
         }
         Ok(())
     }
 }
 
-/// Starts logging for the whole process, and what collects traces, where there is something. To be called once.
+/// Starts logging for the whole process, and trace collection if `traces` is given. Call this once.
 ///
 /// # Errors
-/// When somebody has done so already, or the filter cannot be read.
+/// Logging was already started, or the filter is invalid.
 pub fn start(log: &Log, traces: Option<&Traces>) -> Result<Levels, String> {
     let traced = traces.is_some();
     let (filter, handle) = reload::Layer::new(configured(log, traced)?);
@@ -169,7 +169,7 @@ pub fn start(log: &Log, traces: Option<&Traces>) -> Result<Levels, String> {
         .map_err(|error| error.to_string())?;
     let state = State {
         configured: log.clone(),
-        passing: None,
+        temporary: None,
         number: 0,
     };
     Ok(Levels {
@@ -194,18 +194,17 @@ fn configured(log: &Log, traced: bool) -> Result<Targets, String> {
     Ok(targets(&Filter::parse(&log.filter)?, level(log.level), traced))
 }
 
-/// What is let through. Spans for traces are no log lines: whether they are made does not depend on a level, and where
-/// nobody collects them they cost nothing.
+/// Returns the enabled targets. Trace spans do not depend on the log level, and are disabled if there is no collector.
 fn targets(filter: &Filter, level: LevelFilter, traced: bool) -> Targets {
     let traces = if traced { LevelFilter::ERROR } else { LevelFilter::OFF };
     filter.targets(level).with_target(raft::traces::TARGET, traces)
 }
 
-/// Level and exceptions of the configuration as one filter.
-fn shown(log: &Log) -> String {
+/// Formats the configured level and overrides as one filter.
+fn configured_filter(log: &Log) -> String {
     let level = level(log.level).to_string();
     match Filter::parse(&log.filter) {
-        Ok(filter) if filter.says_a_level() => log.filter.clone(),
+        Ok(filter) if filter.has_default_level() => log.filter.clone(),
         Ok(_) | Err(_) if log.filter.is_empty() => level,
         Ok(_) | Err(_) => format!("{level},{}", log.filter),
     }

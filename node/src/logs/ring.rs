@@ -1,4 +1,4 @@
-//! The last log lines, kept in memory for whoever asks the node itself.
+//! Keeps the most recent log lines in memory, for the node's diagnostic report.
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
@@ -9,7 +9,7 @@ use tracing_subscriber::fmt::MakeWriter;
 
 use super::stderr;
 
-/// The last lines that were logged. Cloning shares them.
+/// A ring buffer of log lines. Clones share it.
 #[derive(Clone, Debug)]
 pub struct Ring {
     bytes: Arc<Mutex<VecDeque<u8>>>,
@@ -26,7 +26,7 @@ impl Ring {
     }
 
     fn keep(&self, line: &[u8]) {
-        // Of a line that is longer than all there is room for, its end.
+        // If the line is longer than the buffer, keep its end.
         let line = &line[line.len().saturating_sub(self.bytes_max)..];
         let mut bytes = self.bytes.lock().unwrap_or_else(PoisonError::into_inner);
         let over = (bytes.len() + line.len()).saturating_sub(self.bytes_max);
@@ -34,7 +34,7 @@ impl Ring {
         bytes.extend(line);
     }
 
-    /// The lines, oldest first, each whole, without colours. Whether older ones have gone.
+    /// Returns the complete lines, oldest first and without colours, and true if older ones were dropped.
     pub fn lines(&self) -> (String, bool) {
         let bytes: Vec<u8> = {
             let bytes = self.bytes.lock().unwrap_or_else(PoisonError::into_inner);
@@ -43,7 +43,7 @@ impl Ring {
         let full = bytes.len() >= self.bytes_max;
         let text = String::from_utf8_lossy(&bytes);
         let text = match text.split_once('\n') {
-            // Its beginning has gone.
+            // The start of the first line was overwritten.
             Some((_, whole)) if full => whole,
             _ => &text,
         };
@@ -51,7 +51,7 @@ impl Ring {
     }
 }
 
-/// Text without the escapes that colour it.
+/// Removes ANSI colour escapes.
 fn without_colours(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
@@ -82,7 +82,7 @@ impl<'a> MakeWriter<'a> for Ring {
     }
 }
 
-/// Writes to standard error, and keeps what it wrote. It is given one line at a time.
+/// Writes to standard error and to the ring buffer. It receives one line at a time.
 pub struct Tee<'a> {
     ring: &'a Ring,
     may_wait: bool,
@@ -94,7 +94,7 @@ impl Write for Tee<'_> {
     }
 
     fn write_all(&mut self, line: &[u8]) -> io::Result<()> {
-        // Kept also where nobody reads standard error.
+        // Keep the line even if writing to standard error fails.
         self.ring.keep(line);
         stderr::write(line, self.may_wait)
     }

@@ -1,4 +1,4 @@
-//! A manager that listens, a node in memory, and a disk that stops answering.
+//! Tests with a fake service manager, an in-memory node, and a disk that can hang.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::ops::ControlFlow;
@@ -14,15 +14,15 @@ use tokio::time::Instant;
 
 use super::*;
 
-/// After which a manager would give up on us.
+/// The manager's watchdog timeout.
 const WATCHDOG: Duration = Duration::from_millis(300);
 
-/// An engine whose writes wait while its gate is shut, as on a disk that does not answer.
+/// An engine whose writes block while its gate is shut, like a hung disk.
 struct Gated {
     engine: Arc<dyn Engine>,
     shut: Mutex<bool>,
     opened: Condvar,
-    /// Whether a write waits, or did.
+    /// True once a write has blocked.
     stuck: AtomicBool,
 }
 
@@ -70,13 +70,13 @@ impl Engine for Gated {
     }
 }
 
-/// What a manager hears.
-struct Listening {
+/// The manager's end of the socket.
+struct FakeManager {
     socket: UnixDatagram,
     _directory: tempfile::TempDir,
 }
 
-impl Listening {
+impl FakeManager {
     fn start() -> (Self, Manager) {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("notify");
@@ -90,22 +90,22 @@ impl Listening {
         (listening, manager)
     }
 
-    /// The next message, if there is one already.
-    fn heard(&self) -> Option<String> {
+    /// Returns the next message without waiting, if there is one.
+    fn try_receive(&self) -> Option<String> {
         let mut message = [0; 4096];
         let length = self.socket.recv(&mut message).ok()?;
         Some(String::from_utf8(message[..length].to_vec()).unwrap())
     }
 
     /// Waits for a message that contains `what`.
-    async fn hears(&self, what: &str) -> String {
+    async fn wait_for(&self, what: &str) -> String {
         let deadline = Instant::now() + Duration::from_secs(20);
         loop {
-            match self.heard() {
+            match self.try_receive() {
                 Some(message) if message.contains(what) => return message,
                 Some(_) => {}
                 None => {
-                    assert!(Instant::now() < deadline, "{what} was never said");
+                    assert!(Instant::now() < deadline, "{what} was never sent");
                     tokio::time::sleep(Duration::from_millis(5)).await;
                 }
             }
@@ -142,28 +142,28 @@ async fn the_watchdog_is_fed_while_entries_are_applied_and_not_while_apply_is_st
         state: gate.clone(),
     };
     let handle = start_node(&Network::default(), 1, engines, config()).await.unwrap();
-    let (listening, manager) = Listening::start();
-    let told = manager.follow(handle.clone());
+    let (listening, manager) = FakeManager::start();
+    let reporting = manager.follow(handle.clone());
 
-    // Not ready before there is a cluster, and the manager is asked for patience.
-    let waiting = listening.hears("EXTEND_TIMEOUT_USEC=30000000").await;
+    // Without a cluster, the node is not ready and extends its start timeout.
+    let waiting = listening.wait_for("EXTEND_TIMEOUT_USEC=30000000").await;
     assert!(waiting.contains("STATUS=node 1: waits for its cluster"), "{waiting}");
     let deadline = Instant::now() + Duration::from_secs(20);
     handle
         .initialize(vec![(NodeId(1), endpoint(1))], deadline)
         .await
         .unwrap();
-    let ready = listening.hears("READY=1").await;
+    let ready = listening.wait_for("READY=1").await;
     assert!(ready.contains("STATUS=node 1: leads, term"), "{ready}");
 
-    // Fed while there is nothing to do, and while there is.
+    // The watchdog is notified both while idle and while applying.
     for _ in 0..3 {
-        listening.hears("WATCHDOG=1").await;
+        listening.wait_for("WATCHDOG=1").await;
     }
     handle.propose(begin(), deadline).await.unwrap();
-    listening.hears("WATCHDOG=1").await;
+    listening.wait_for("WATCHDOG=1").await;
 
-    // The state store does not answer any more. Timers run and the consensus core does; the apply loop does not.
+    // The state store hangs. Timers and the Raft core keep running, but the apply loop does not.
     gate.shut(true);
     let stuck = tokio::spawn({
         let handle = handle.clone();
@@ -173,31 +173,31 @@ async fn the_watchdog_is_fed_while_entries_are_applied_and_not_while_apply_is_st
         assert!(Instant::now() < deadline, "nothing is applied");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    // What was answered before may still be told of.
+    // A probe that completed before the hang may still cause a notification.
     tokio::time::sleep(WATCHDOG * 2).await;
-    while listening.heard().is_some() {}
+    while listening.try_receive().is_some() {}
     tokio::time::sleep(WATCHDOG * 4).await;
-    let mut heard = std::iter::from_fn(|| listening.heard());
+    let mut messages = std::iter::from_fn(|| listening.try_receive());
     assert!(
-        heard.all(|message| !message.contains("WATCHDOG=1")),
+        messages.all(|message| !message.contains("WATCHDOG=1")),
         "a stuck node feeds its watchdog"
     );
     assert!(!stuck.is_finished());
 
-    // It answers again, and so do we.
+    // The store recovers, and notifications resume.
     gate.shut(false);
-    listening.hears("WATCHDOG=1").await;
+    listening.wait_for("WATCHDOG=1").await;
     stuck.await.unwrap().unwrap();
-    drop(told);
+    drop(reporting);
     manager.stopping("asked\nto");
-    assert_eq!(listening.hears("STOPPING=1").await, "STOPPING=1\nSTATUS=asked to");
+    assert_eq!(listening.wait_for("STOPPING=1").await, "STOPPING=1\nSTATUS=asked to");
     handle.shutdown(Duration::from_secs(10)).await.unwrap();
 }
 
 #[tokio::test]
-async fn nobody_who_listens_is_nobody_to_wait_for() {
+async fn missing_manager_does_not_block_and_abstract_socket_works() {
     let directory = tempfile::tempdir().unwrap();
-    let nowhere = directory.path().join("nobody");
+    let nowhere = directory.path().join("missing");
     let manager = Manager::at(nowhere.as_os_str(), None).unwrap();
     manager.stopping("asked to");
     let long = "x".repeat(200);

@@ -27,12 +27,12 @@ const QUIC_SILENCE_MAX: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub struct TlsDial {
     certificates: Arc<Certificates>,
-    /// Bound on connecting and handshake together.
+    /// Timeout for connecting and the handshake together.
     timeout: Duration,
 }
 
 impl TlsDial {
-    /// Dials with `certificates`; each attempt ends after `timeout`.
+    /// Creates a dialler that uses `certificates`. Each attempt ends after `timeout`.
     pub fn new(certificates: Arc<Certificates>, timeout: Duration) -> Self {
         Self { certificates, timeout }
     }
@@ -53,7 +53,7 @@ impl TlsDial {
             }
             Purpose::Link => current.dial_link.clone(),
         };
-        // Sent for whoever routes by it; the verifier judges by identity.
+        // The name is sent as SNI for proxies that route by it. The verifier checks the SPIFFE id instead.
         let name = ServerName::try_from(host.to_owned())
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
         let stream = TlsConnector::from(config).connect(name, stream).await;
@@ -68,13 +68,13 @@ impl TlsDial {
         let identity = self
             .certificates
             .admit(Side::Dialled, stream.get_ref().1.peer_certificates(), &current)?
-            .ok_or_else(|| denied("the other side showed no certificate"))?;
+            .ok_or_else(|| denied("the server presented no certificate"))?;
         if let Some(node) = to.node {
             let found = Identity::parse(&identity.uri);
             if !matches!(found, Some(Identity::Node { node: found, .. }) if found == node.0) {
                 return Err(io::Error::new(
                     io::ErrorKind::PermissionDenied,
-                    format!("{} answers as {}, not as node {}", to.address, identity.uri, node.0),
+                    format!("{} identifies as {}, not as node {}", to.address, identity.uri, node.0),
                 ));
             }
         }
@@ -113,7 +113,7 @@ impl QuicDial for TlsDial {
             let dialled = api_quic::dial(address, host, config).await.map_err(io::Error::other)?;
             let chain = api_quic::peer_certificates(dialled.client().connection());
             let identity = self.certificates.admit(Side::Dialled, Some(&chain), &current)?;
-            let identity = identity.ok_or_else(|| denied("the other side showed no certificate"))?;
+            let identity = identity.ok_or_else(|| denied("the server presented no certificate"))?;
             Ok((dialled.client().clone(), identity))
         }
         .boxed()

@@ -1,11 +1,11 @@
-//! What a node's QUIC endpoint still knows after a restart.
+//! Keys of the QUIC endpoint that stay the same across restarts.
 //!
-//! Who was connected to a node that was killed hears nothing from the next process on its port, and gives up seconds
-//! later, unless that one answers what it does not know with a stateless reset (RFC 9000 §10.3): a packet that ends in a
-//! token which only the connection's own server can make. So the key of these tokens, and the one by which the server
-//! tells its own connection ids from garbage, must not change with the process. Both follow from the node's private key
-//! by HKDF (RFC 5869), as §10.3.2 there has it: nothing more has to be kept or kept secret, no other node makes the same
-//! tokens, and neither tells anything of the private key.
+//! After a node is killed, its clients take seconds to time out, unless the next process sends a stateless reset (RFC
+//! 9000 §10.3). A reset carries a token that only the connection's server can compute. So the token key must survive a
+//! restart, and so must the key that authenticates connection ids.
+//!
+//! Both keys are derived from the node's private key with HKDF (RFC 5869), as §10.3.2 suggests. No further secret is
+//! stored, no other node computes the same tokens, and neither key reveals the private key.
 
 use std::sync::Arc;
 
@@ -14,11 +14,10 @@ use aws_lc_rs::hkdf::{HKDF_SHA256, KeyType, Prk, Salt};
 use aws_lc_rs::hmac;
 use quinn_proto::HashedConnectionIdGenerator;
 
-/// The settings of the endpoint of the node with this private key. They are the same in every process that has it, and
-/// hold secrets.
+/// Returns the endpoint settings for this private key. They are the same in every process, and contain secrets.
 ///
 /// # Errors
-/// The cryptography refuses, which it has no reason to.
+/// Key derivation fails, which is not expected.
 pub(super) fn settings(private_key: &[u8]) -> Result<EndpointConfig, String> {
     let secret = Salt::new(HKDF_SHA256, b"meshkit quic endpoint").extract(private_key);
     let resets = derived::<32>(&secret, b"stateless reset")?;
@@ -33,7 +32,7 @@ fn derived<const N: usize>(secret: &Prk, purpose: &[u8]) -> Result<[u8; N], Stri
     let filled = secret
         .expand(&[purpose], Length(N))
         .and_then(|output| output.fill(&mut key));
-    filled.map_err(|_| "the keys of the QUIC endpoint cannot be derived".to_owned())?;
+    filled.map_err(|_| "cannot derive the keys of the QUIC endpoint".to_owned())?;
     Ok(key)
 }
 

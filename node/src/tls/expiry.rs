@@ -1,4 +1,4 @@
-//! When certificates end: as a fact for `mesh status`, and as a metric.
+//! Certificate expiry, for `mesh status` and as a metric.
 
 use std::time::{Duration, SystemTime};
 
@@ -14,15 +14,16 @@ use statemachine::cluster::MemberKey;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
 
-/// The cure for a certificate that expires.
+/// The remedy for an expiring certificate.
 pub(super) const RENEW: &str = "Renew it with `meshkit-node certs renew`";
 
-/// Completes "the certificate …" with date and cure. The text does not change over time, so repeated errors stay equal.
+/// Completes "the certificate …" with date and remedy. The text does not change over time, so repeated errors stay
+/// equal.
 pub(crate) fn describe_expired(not_after_s: u64) -> String {
     format!("has expired (valid until {}). {RENEW}", validity::date(not_after_s))
 }
 
-/// Completes "the certificate …" with date and cure, if `error` is about its period of validity.
+/// Completes "the certificate …" with date and remedy, if `error` is about its validity period.
 pub(super) fn describe_error(error: &rustls::Error) -> Option<String> {
     match error {
         rustls::Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. }) => {
@@ -36,7 +37,7 @@ pub(super) fn describe_error(error: &rustls::Error) -> Option<String> {
     }
 }
 
-/// What a certificate is for.
+/// The role of a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Use {
     /// This node's own certificate.
@@ -55,14 +56,14 @@ impl Use {
     }
 }
 
-/// The end of one certificate.
+/// The expiry of one certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Expiry {
-    /// What it is for.
+    /// The certificate's role.
     pub of: Use,
-    /// The first 16 hexadecimal digits of its SHA-256 fingerprint, which tell two authorities of one name apart.
+    /// The first 16 hexadecimal digits of its SHA-256 fingerprint. They distinguish CAs with the same name.
     pub fingerprint: String,
-    /// Until when it is good.
+    /// The time of expiry.
     pub not_after: SystemTime,
 }
 
@@ -81,7 +82,7 @@ impl Expiry {
         Self::new(Use::Node, leaf)
     }
 
-    /// The end in seconds since 1970.
+    /// Returns the expiry in seconds since 1970.
     pub fn unix_s(&self) -> u64 {
         let since = self.not_after.duration_since(SystemTime::UNIX_EPOCH);
         since.unwrap_or_default().as_secs()
@@ -92,15 +93,15 @@ pub(super) fn of_authorities(bundle: &[CertificateDer<'_>]) -> Result<Vec<Expiry
     bundle.iter().map(|authority| Expiry::new(Use::Ca, authority)).collect()
 }
 
-/// When a certificate (DER) ends, since 1970.
+/// Returns the expiry of a certificate (DER) as time since 1970.
 pub(super) fn not_after(der: &[u8]) -> Result<Duration, String> {
     let (_, parsed) = X509Certificate::from_der(der).map_err(|error| format!("not a certificate: {error}"))?;
-    // Before 1970 is long ago in any case.
+    // Dates before 1970 count as 1970, which has expired too.
     let seconds = u64::try_from(parsed.validity().not_after.timestamp()).unwrap_or(0);
     Ok(Duration::from_secs(seconds))
 }
 
-/// The key of a certificate (DER), and from when on it is valid.
+/// Returns the key fingerprint and `notBefore` of a certificate (DER).
 pub(super) fn member_key(der: &[u8]) -> Result<MemberKey, String> {
     let (_, parsed) = X509Certificate::from_der(der).map_err(|error| format!("not a certificate: {error}"))?;
     Ok(MemberKey {
@@ -114,7 +115,7 @@ pub(super) fn member_key(der: &[u8]) -> Result<MemberKey, String> {
 pub(super) struct Expiries(Family<Vec<(&'static str, String)>, Gauge>);
 
 impl Expiries {
-    /// Shows these, and no others any more.
+    /// Replaces all samples.
     pub(super) fn show(&self, expiries: &[Expiry]) {
         self.0.clear();
         for expiry in expiries {
@@ -130,7 +131,7 @@ impl Expiries {
     pub(super) fn register(&self, registry: &mut Registry) {
         registry.register(
             "meshkit_certificate_expiry_seconds",
-            "When a certificate in use ends, in seconds since 1970",
+            "Expiry of a certificate in use, in seconds since 1970",
             self.0.clone(),
         );
     }

@@ -1,4 +1,4 @@
-//! The certificates in use, read from files and replaced while connections go on.
+//! The certificates in use. They are read from files, and can be replaced while connections stay open.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -28,39 +28,39 @@ use super::{Error, alpn, endpoint};
 use crate::certs::identity::{self, Identity};
 use crate::config::sections;
 
-/// A certificate that ends sooner than this is worth a warning.
+/// A certificate that expires within this time causes a warning.
 const EXPIRES_SOON: Duration = Duration::from_secs(30 * 86_400);
 
-/// What the listeners and the dialler use at the moment.
+/// The current certificates of the listeners and the dialler.
 pub struct Certificates {
-    /// Who this node is, and therefore what its own certificate has to say.
+    /// This node's identity, which its certificate must name.
     pub(super) own: Identity,
-    current: ArcSwap<Loaded>,
-    /// The connections that are up and whose other side has shown a certificate.
+    current: ArcSwap<TlsConfigs>,
+    /// The open connections whose remote side presented a certificate.
     standings: Standings,
     expiries: Expiries,
 }
 
-/// One state of the files.
-pub(super) struct Loaded {
+/// The TLS configurations built from one version of the files.
+pub(super) struct TlsConfigs {
     pub(super) api: Arc<ServerConfig>,
-    /// The same as `api`, for QUIC.
+    /// The API's configuration for QUIC.
     pub(super) quic: Arc<QuicServerConfig>,
-    /// For the endpoint that QUIC connections come to. It is made once: a key that is replaced while the node runs counts
-    /// for it from the next start on.
+    /// Settings of the QUIC endpoint. The endpoint is created once, so a replaced key applies to it only after a
+    /// restart.
     pub(super) endpoint: EndpointConfig,
     pub(super) raft: Arc<ServerConfig>,
     pub(super) dial_api: Arc<ClientConfig>,
     pub(super) dial_raft: Arc<ClientConfig>,
     pub(super) dial_link: Arc<ClientConfig>,
-    /// The own certificate and its intermediates.
+    /// This node's certificate and its intermediates.
     pub(super) chain: Vec<CertificateDer<'static>>,
     pub(super) signer: NodeKey,
-    /// Judges who dials us …
+    /// Verifies incoming connections.
     clients: Arc<dyn ClientCertVerifier>,
-    /// … and whom we dial.
+    /// Verifies outgoing connections.
     nodes: Arc<NodeVerifier>,
-    /// When the node's certificate ends, and those of the authorities.
+    /// The expiry of the node's certificate and of each CA.
     expiries: Vec<Expiry>,
     /// The fingerprints of the authorities.
     authorities: Vec<String>,
@@ -75,12 +75,12 @@ impl std::fmt::Debug for Certificates {
 }
 
 impl Certificates {
-    /// Reads the files of `tls` for the node that is `own`.
+    /// Reads the files of `tls` for the node with identity `own`.
     ///
     /// # Errors
-    /// When a file cannot be used, or the certificate is not this node's.
+    /// A file cannot be used, or the certificate is not this node's.
     pub fn load(tls: &sections::Tls, own: Identity) -> Result<Arc<Self>, Error> {
-        let loaded = Loaded::read(tls, &own)?;
+        let loaded = TlsConfigs::read(tls, &own)?;
         let expiries = Expiries::default();
         expiries.show(&loaded.expiries);
         Ok(Arc::new(Self {
@@ -91,17 +91,16 @@ impl Certificates {
         }))
     }
 
-    /// Reads the files again. New connections use what was read. Connections that are up stay, but for those whose
-    /// other side showed a certificate that none of the authorities has signed any more: their standing is withdrawn.
-    /// Answers how many these are.
+    /// Reloads the files for new connections. Open connections stay, unless their remote certificate no longer has a
+    /// trusted CA. Those lose their standing, and their number is returned.
     ///
-    /// `is_current` says whether the other nodes let this one in with a key.
+    /// `is_current` returns true if the other nodes accept a key from this node.
     ///
     /// # Errors
-    /// A file cannot be used, or the other nodes would refuse the certificate; everything then stays as it was.
+    /// A file cannot be used, or the other nodes would reject the certificate. Nothing changes in that case.
     pub fn reload(&self, tls: &sections::Tls, is_current: impl FnOnce(MemberKey) -> bool) -> Result<usize, Error> {
-        let loaded = Arc::new(Loaded::read(tls, &self.own)?);
-        if !is_current(loaded.signer.shown()) {
+        let loaded = Arc::new(TlsConfigs::read(tls, &self.own)?);
+        if !is_current(loaded.signer.member_key()) {
             let why = "was issued before the certificate in use, so the other nodes would refuse its key. Issue a new one \
                        (`meshkit-node certs node`), on a machine whose clock is right";
             return Err(file(&tls.cert_file, why));
@@ -111,37 +110,38 @@ impl Certificates {
         Ok(self.standings.withdraw(|side, chain| !loaded.trusts(side, chain)))
     }
 
-    /// The other side of a finished handshake that went by `under`; `None` when it showed no certificate.
+    /// Returns the remote identity after a handshake that used `under`, or `None` if no certificate was presented.
     ///
     /// # Errors
-    /// Its certificate names nobody, or more than one, or its authority was dropped during the handshake.
+    /// The certificate does not name exactly one identity, or its CA was removed during the handshake.
     pub(super) fn admit(
         &self,
         side: Side,
         chain: Option<&[CertificateDer<'_>]>,
-        under: &Arc<Loaded>,
+        under: &Arc<TlsConfigs>,
     ) -> std::io::Result<Option<PeerIdentity>> {
         let Some(chain) = chain.filter(|chain| !chain.is_empty()) else {
             return Ok(None);
         };
         let identity = self.standings.admit(side, chain)?;
-        // Whoever reloads stores first and withdraws then, so one of the two sees the other.
+        // A reload stores the new files before it withdraws standings. So either it sees this connection, or this check
+        // sees its files.
         let current = self.current();
         if !Arc::ptr_eq(under, &current) && !current.trusts(side, chain) {
             return Err(std::io::Error::new(
                 std::io::ErrorKind::PermissionDenied,
-                format!("the authority of {} is not trusted any more", identity.uri),
+                format!("the authority of {} is no longer trusted", identity.uri),
             ));
         }
         Ok(Some(identity))
     }
 
-    /// Returns the end of the node's certificate.
+    /// Returns the expiry of the node's certificate.
     pub fn not_after(&self) -> SystemTime {
         SystemTime::UNIX_EPOCH + Duration::from_secs(self.not_after_s())
     }
 
-    /// Returns the end of the node's certificate in seconds since 1970.
+    /// Returns the expiry of the node's certificate in seconds since 1970.
     pub(super) fn not_after_s(&self) -> u64 {
         let current = self.current.load();
         let own = current.expiries.iter().find(|expiry| expiry.of == expiry::Use::Node);
@@ -166,7 +166,7 @@ impl Certificates {
         })
     }
 
-    /// What ends first among the node's certificate and those of the authorities that it trusts.
+    /// Returns the earliest expiry among the node's certificate and the trusted CAs.
     pub fn nearest_expiry(&self) -> Option<Expiry> {
         self.current
             .load()
@@ -176,22 +176,22 @@ impl Certificates {
             .cloned()
     }
 
-    /// When each of the certificates in use ends.
+    /// Returns the expiry of each certificate in use.
     pub fn expiries(&self) -> Vec<Expiry> {
         self.current.load().expiries.clone()
     }
 
-    /// The SHA-256 fingerprints of the authorities that are trusted, in hexadecimal digits.
+    /// Returns the SHA-256 fingerprints of the trusted CAs, in hexadecimal.
     pub fn authorities(&self) -> Vec<String> {
         self.current.load().authorities.clone()
     }
 
-    /// Has the ends of all certificates shown as `meshkit_certificate_expiry_seconds`.
+    /// Registers the metric `meshkit_certificate_expiry_seconds`.
     pub fn register(&self, registry: &mut prometheus_client::registry::Registry) {
         self.expiries.register(registry);
     }
 
-    pub(super) fn current(&self) -> Arc<Loaded> {
+    pub(super) fn current(&self) -> Arc<TlsConfigs> {
         self.current.load_full()
     }
 }
@@ -214,7 +214,7 @@ impl ClientCertificates for Certificates {
     }
 }
 
-impl Loaded {
+impl TlsConfigs {
     fn read(tls: &sections::Tls, own: &Identity) -> Result<Self, Error> {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let authorities = certificates(&tls.ca_file)?;
@@ -229,7 +229,7 @@ impl Loaded {
         }
         let key = || pem::private_key(&key).map_err(|problem| file(&tls.key_file, problem.to_string()));
         let verifier = Arc::new(NodeVerifier::new(roots.clone(), provider.clone(), own.clone()));
-        // Our own certificate has to pass what we demand of others, else nobody will talk to us.
+        // The node's own certificate must pass the checks that other nodes will apply to it.
         verifier.verify_chain(&chain, UnixTime::now()).map_err(|error| {
             let why = expiry::describe_error(&error)
                 .unwrap_or_else(|| format!("is not signed by any authority in {}: {error}", tls.ca_file.display()));
@@ -263,8 +263,9 @@ impl Loaded {
         })
     }
 
-    /// Whether one of the authorities has signed a chain that was good when its connection began. Whether it has ended
-    /// since is asked elsewhere, each time it counts, and answered with what to do.
+    /// Returns true if a trusted CA signed a chain that was valid when its connection began.
+    ///
+    /// Expiry is ignored here. It is checked at each use, with a more helpful error.
     fn trusts(&self, side: Side, chain: &[CertificateDer<'_>]) -> bool {
         let Some((leaf, intermediates)) = chain.split_first() else {
             return false;
@@ -301,12 +302,12 @@ fn roots(authorities: Vec<CertificateDer<'static>>, path: &Path) -> Result<RootC
     for certificate in authorities {
         roots
             .add(certificate)
-            .map_err(|error| file(path, format!("an authority cannot be used: {error}")))?;
+            .map_err(|error| file(path, format!("cannot use an authority: {error}")))?;
     }
     Ok(roots)
 }
 
-/// Checks that the node's certificate is the node's. Answers when it ends.
+/// Checks that the certificate names this node. Returns its expiry.
 fn check_own(chain: &[CertificateDer<'_>], own: &Identity, path: &Path) -> Result<Expiry, Error> {
     let leaf = chain.first().ok_or_else(|| file(path, "holds no certificate"))?;
     let uri = identity::of_certificate(leaf).map_err(|detail| file(path, detail))?;
@@ -347,9 +348,9 @@ fn server(
         .map_err(|error| Error::Mismatch(error.to_string()))?
         .with_client_cert_verifier(verifier)
         .with_single_cert(chain, key)
-        .map_err(|error| unfit(tls, &error))?;
+        .map_err(|error| key_mismatch(tls, &error))?;
     config.alpn_protocols = alpn(purpose);
-    // A resumed session skips the certificate check, and with it a CA that was withdrawn.
+    // Disable resumption: it skips the certificate check, so it would miss a removed CA.
     config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     Ok(config)
@@ -369,19 +370,19 @@ fn client(
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier.for_purpose(purpose)))
         .with_client_auth_cert(chain, key)
-        .map_err(|error| unfit(tls, &error))?;
+        .map_err(|error| key_mismatch(tls, &error))?;
     config.resumption = Resumption::disabled();
     config.alpn_protocols = match purpose {
         Purpose::Raft => alpn(purpose),
-        // Forwarded requests are multiplexed: HTTP/2 or nothing.
+        // Forwarded requests are multiplexed, which requires HTTP/2.
         Purpose::Api | Purpose::Link => vec![b"h2".to_vec()],
     };
     Ok(config)
 }
 
-fn unfit(tls: &sections::Tls, error: &rustls::Error) -> Error {
+fn key_mismatch(tls: &sections::Tls, error: &rustls::Error) -> Error {
     Error::Mismatch(format!(
-        "{} and {} do not fit each other: {error}",
+        "{} and {} do not match: {error}",
         tls.cert_file.display(),
         tls.key_file.display()
     ))

@@ -15,7 +15,7 @@ impl Keys for Certificates {
     fn validity(&self) -> Option<Validity> {
         let current = self.current();
         Some(Validity {
-            not_before_s: current.signer.shown().issued_s,
+            not_before_s: current.signer.member_key().issued_s,
             not_after_s: expiry::not_after(current.chain.first()?).ok()?.as_secs(),
         })
     }

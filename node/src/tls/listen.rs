@@ -1,4 +1,4 @@
-//! Accepting connections: many handshakes at once, none for ever.
+//! The TLS listener. Handshakes run concurrently, each with a timeout.
 
 use std::io;
 use std::net::SocketAddr;
@@ -20,17 +20,17 @@ use super::Certificates;
 use super::standing::Side;
 use crate::config::sections;
 
-/// Which of the node's two doors a listener is.
+/// The purpose of a listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Door {
-    /// Clients and nodes; a certificate is welcome, not needed.
+pub enum ListenerKind {
+    /// For clients and nodes. A client certificate is optional.
     Api,
-    /// Nodes; a certificate of the mesh's authority is needed. Whose it has to be, consensus
-    /// judges, and says so to who is refused.
+    /// For nodes. A certificate from the mesh's CA is required. Raft checks the identity and reports any rejection to
+    /// the remote node.
     Raft,
 }
 
-impl Door {
+impl ListenerKind {
     const fn as_str(self) -> &'static str {
         match self {
             Self::Api => "api",
@@ -39,16 +39,16 @@ impl Door {
     }
 }
 
-/// How long accepting pauses when the machine is out of descriptors or memory.
+/// Backoff after a failed accept, for example if the machine is out of descriptors or memory.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Connections whose handshake is done, waiting to be taken.
+/// Maximum number of established connections that wait for `accept`.
 const READY_MAX: usize = 64;
 
 /// The production [`Listen`]: TCP, then TLS.
 ///
-/// Accepting runs in a task of its own, so that one slow handshake holds up nobody, and a
-/// connection that is ready is lost only with the listener.
+/// A separate task accepts connections, so a slow handshake blocks no other. An established connection is lost only if
+/// the listener is dropped.
 #[derive(Debug)]
 pub struct TlsListen {
     local: SocketAddr,
@@ -66,10 +66,10 @@ impl std::fmt::Debug for Ready {
 }
 
 impl TlsListen {
-    /// Listens at `address`. Has to be called inside a tokio runtime.
+    /// Listens on `address`. Must be called inside a tokio runtime.
     pub async fn bind(
         address: SocketAddr,
-        door: Door,
+        door: ListenerKind,
         certificates: Arc<Certificates>,
         tls: &sections::Tls,
     ) -> io::Result<Self> {
@@ -77,7 +77,7 @@ impl TlsListen {
         let local = listener.local_addr()?;
         let (send, ready) = mpsc::channel(READY_MAX);
         let closed = CancellationToken::new();
-        let accepting = Accepting {
+        let accepting = Acceptor {
             listener,
             door,
             certificates,
@@ -119,20 +119,20 @@ impl Listen for TlsListen {
 }
 
 /// The task behind a [`TlsListen`].
-struct Accepting {
+struct Acceptor {
     listener: TcpListener,
-    door: Door,
+    door: ListenerKind,
     certificates: Arc<Certificates>,
     permits: Arc<Semaphore>,
     timeout: Duration,
     ready: mpsc::Sender<Ready>,
-    /// Cancelled once no new connections are taken.
+    /// Cancelled when the listener stops accepting connections.
     closed: CancellationToken,
 }
 
-impl Accepting {
+impl Acceptor {
     async fn run(self) {
-        // Dropped with the task, and all handshakes with it.
+        // Dropping the task aborts all handshakes.
         let mut handshakes = JoinSet::new();
         while let Ok(permit) = self.permits.clone().acquire_owned().await {
             while handshakes.try_join_next().is_some() {}
@@ -151,10 +151,10 @@ impl Accepting {
             let (door, certificates, timeout) = (self.door, self.certificates.clone(), self.timeout);
             let ready = self.ready.clone();
             handshakes.spawn(async move {
-                let shaken = tokio::time::timeout(timeout, handshake(door, &certificates, stream, peer)).await;
-                match shaken {
+                let result = tokio::time::timeout(timeout, handshake(door, &certificates, stream, peer)).await;
+                match result {
                     Ok(Ok(connection)) => {
-                        // The only failure is that nobody listens any more.
+                        // This fails only if the listener was dropped.
                         let _ = ready.send(connection).await;
                     }
                     Ok(Err(error)) => {
@@ -162,29 +162,29 @@ impl Accepting {
                     }
                     Err(_) => tracing::debug!(door = door.as_str(), %peer, "handshake took too long"),
                 }
-                // Held until the connection was taken: what waits to be taken is bounded too.
+                // Holding the permit until here also bounds the connections that wait for the queue.
                 drop(permit);
             });
         }
-        // The port is free from here on.
+        // Release the port before the remaining handshakes finish.
         drop(self.listener);
         while handshakes.join_next().await.is_some() {}
     }
 }
 
-async fn handshake(door: Door, certificates: &Certificates, stream: TcpStream, peer: SocketAddr) -> io::Result<Ready> {
+async fn handshake(door: ListenerKind, certificates: &Certificates, stream: TcpStream, peer: SocketAddr) -> io::Result<Ready> {
     stream.set_nodelay(true)?;
     let current = certificates.current();
     let config = match door {
-        Door::Api => current.api.clone(),
-        Door::Raft => current.raft.clone(),
+        ListenerKind::Api => current.api.clone(),
+        ListenerKind::Raft => current.raft.clone(),
     };
     let stream = TlsAcceptor::from(config).accept(stream).await?;
     let session = stream.get_ref().1;
     let identity = certificates.admit(Side::Accepted, session.peer_certificates(), &current)?;
     let transport = match door {
-        Door::Raft => Some(Transport::Raft),
-        Door::Api => match session.alpn_protocol() {
+        ListenerKind::Raft => Some(Transport::Raft),
+        ListenerKind::Api => match session.alpn_protocol() {
             Some(b"h2") => Some(Transport::H2),
             Some(_) => Some(Transport::H1),
             None => None,

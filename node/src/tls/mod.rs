@@ -1,11 +1,11 @@
-//! The node's own TLS: listeners and dialler of production.
+//! TLS for the production listeners and dialler.
 //!
-//! All listeners show the node's certificate. The API listeners, over TCP and QUIC, take clients with or without a
-//! certificate of the mesh's authorities, the Raft listener only those with one, and the dialler
-//! insists on a node of this cluster, or for a link on a node or the witness of this mesh.
-//! They return a byte stream and the remote identity, so no later stage handles TLS.
-//! The identity carries its current validity, as a
-//! standing that a change of the authorities withdraws.
+//! All listeners present the node's certificate. The API listeners, over TCP and QUIC, accept clients with or without a
+//! certificate from the mesh's CAs. The Raft listener requires one. The dialler requires a node of this cluster, or for
+//! a link a node or the witness of this mesh.
+//!
+//! Listeners and dialler return a byte stream and the remote identity, so no later stage handles TLS. The identity
+//! carries a *standing*, which is withdrawn if its CA is removed.
 
 pub mod dial;
 mod endpoint;
@@ -20,36 +20,36 @@ mod verify;
 
 pub use dial::TlsDial;
 pub use files::Certificates;
-pub use listen::{Door, TlsListen};
-pub use quic::QuicDoor;
+pub use listen::{ListenerKind, TlsListen};
+pub use quic::QuicListener;
 
 use std::path::PathBuf;
 
 use raft::env::Purpose;
 
-/// Why certificates could not be used.
+/// An error in the TLS files.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A file could not be read, or does not hold what it should.
+    /// A file is unreadable or has invalid content.
     #[error("{}: {detail}", path.display())]
     File {
-        /// Which.
+        /// The file's path.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The problem with the file.
         detail: String,
     },
-    /// The files are good but do not fit each other or the node.
+    /// The files are valid, but do not match each other or this node.
     #[error("{0}")]
     Mismatch(String),
 }
 
-/// Makes aws-lc-rs the process's cryptography. Doing it twice changes nothing.
+/// Installs aws-lc-rs as the process's crypto provider. Repeated calls have no effect.
 pub fn install_provider() {
-    // The error only says that one is installed already; nothing else in the tree installs any.
+    // An error means that a provider is already installed, and only this function installs one.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
 }
 
-/// The protocols offered for a purpose, most wanted first.
+/// Returns the ALPN protocols for a purpose, in order of preference.
 fn alpn(purpose: Purpose) -> Vec<Vec<u8>> {
     match purpose {
         Purpose::Raft => vec![b"meshkit-raft/1".to_vec()],

@@ -1,4 +1,4 @@
-//! Accepting QUIC connections, beside TCP on the same port number, with the same certificates and the same bounds.
+//! The QUIC listener. It uses the same port number, certificates and limits as the TCP listener.
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
@@ -17,29 +17,29 @@ use tokio_util::task::AbortOnDropHandle;
 use raft::env::{ConnInfo, Transport as Label};
 
 use super::Certificates;
-use super::files::Loaded;
+use super::files::TlsConfigs;
 use super::standing::Side;
 use crate::config::Config;
 
-/// Connections whose handshake is done, waiting to be taken.
+/// Maximum number of established connections that wait for `accept`.
 const READY_MAX: usize = 64;
 
-/// What one client may send on one stream before it is read, and on all together, in bytes: as over HTTP/2.
+/// Receive windows per stream and per connection, in bytes. They equal those of HTTP/2.
 const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = 2 * 1024 * 1024;
-/// What is kept of answers to one client until they are acknowledged, in bytes.
+/// Maximum unacknowledged response data per connection, in bytes.
 const SEND_WINDOW_BYTES: u64 = 1024 * 1024;
-/// What is kept of a connection that nobody has looked at yet, in bytes, and of all of these together.
-const UNSEEN_BYTES: u64 = 16 * 1024;
-const UNSEEN_BYTES_TOTAL: u64 = 4 * 1024 * 1024;
+/// Maximum buffered bytes of a connection that is not accepted yet, and of all such connections together.
+const INCOMING_BYTES: u64 = 16 * 1024;
+const INCOMING_BYTES_TOTAL: u64 = 4 * 1024 * 1024;
 
 /// The production [`QuicListen`].
 ///
-/// Accepting runs in a task of its own, as over TCP. A client that comes when all places for handshakes are taken is
-/// refused at once, and goes to TCP; when many are taken, it has to show first that it receives what is sent to its
-/// address (Retry, RFC 9000 §8.1.2), so that places cannot be taken under false addresses.
+/// A separate task accepts connections, as for TCP. If all handshake permits are taken, a client is refused immediately
+/// and falls back to TCP. If many are taken, it must validate its address first (Retry, RFC 9000 §8.1.2), so spoofed
+/// addresses cannot exhaust the permits.
 #[derive(Debug)]
-pub struct QuicDoor {
+pub struct QuicListener {
     ready: mpsc::Receiver<Ready>,
     endpoint: quinn::Endpoint,
     _accepting: AbortOnDropHandle<()>,
@@ -48,11 +48,11 @@ pub struct QuicDoor {
 #[derive(Debug)]
 struct Ready(quinn::Connection, ConnInfo);
 
-impl QuicDoor {
-    /// Listens at `address`. Has to be called inside a tokio runtime.
+impl QuicListener {
+    /// Listens on `address`. Must be called inside a tokio runtime.
     ///
     /// # Errors
-    /// The address cannot be listened on.
+    /// The address cannot be bound.
     pub fn bind(address: SocketAddr, certificates: Arc<Certificates>, config: &Config) -> io::Result<Self> {
         let api = &config.api;
         let transport = Transport {
@@ -63,13 +63,13 @@ impl QuicDoor {
             silence_max: Duration::from_millis(api.ping_interval_ms + api.ping_timeout_ms),
             ping_interval: Some(Duration::from_millis(api.ping_interval_ms)),
         };
-        let places = usize::try_from(config.tls.handshakes_max).unwrap_or(usize::MAX);
-        let accepting = Accepting {
+        let permits = usize::try_from(config.tls.handshakes_max).unwrap_or(usize::MAX);
+        let accepting = Acceptor {
             certificates,
             transport,
-            places: Arc::new(Semaphore::new(places)),
+            permits: Arc::new(Semaphore::new(permits)),
             unproved: usize::try_from(config.limits.quic_handshakes_unproved_max).unwrap_or(usize::MAX),
-            places_max: places,
+            permits_max: permits,
             timeout: Duration::from_millis(config.tls.handshake_timeout_ms),
         };
         let current = accepting.certificates.current();
@@ -85,7 +85,7 @@ impl QuicDoor {
     }
 }
 
-impl QuicListen for QuicDoor {
+impl QuicListen for QuicListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(quinn::Connection, ConnInfo)>> {
         async move {
             match self.ready.recv().await {
@@ -97,63 +97,63 @@ impl QuicListen for QuicDoor {
     }
 
     fn close(&mut self) {
-        // Open connections go on; new ones are refused.
+        // Open connections continue, and new ones are refused.
         self.endpoint.set_server_config(None);
     }
 }
 
-impl Drop for QuicDoor {
+impl Drop for QuicListener {
     fn drop(&mut self) {
         self.close();
     }
 }
 
-/// The task behind a [`QuicDoor`].
-struct Accepting {
+/// The task behind a [`QuicListener`].
+struct Acceptor {
     certificates: Arc<Certificates>,
     transport: Transport,
-    /// For handshakes.
-    places: Arc<Semaphore>,
-    places_max: usize,
-    /// How many of them are taken before addresses have to be proved.
+    /// One permit per handshake.
+    permits: Arc<Semaphore>,
+    permits_max: usize,
+    /// Number of taken permits above which addresses must be validated.
     unproved: usize,
     timeout: Duration,
 }
 
-impl Accepting {
-    /// The settings of a connection that goes by these certificates.
-    fn settings(&self, current: &Loaded) -> io::Result<quinn::ServerConfig> {
+impl Acceptor {
+    /// Returns the settings for a connection that uses these certificates.
+    fn settings(&self, current: &TlsConfigs) -> io::Result<quinn::ServerConfig> {
         let mut settings = settings::server(current.quic.clone(), &self.transport).map_err(io::Error::other)?;
         settings
-            .max_incoming(self.places_max)
-            .incoming_buffer_size(UNSEEN_BYTES)
-            .incoming_buffer_size_total(UNSEEN_BYTES_TOTAL);
+            .max_incoming(self.permits_max)
+            .incoming_buffer_size(INCOMING_BYTES)
+            .incoming_buffer_size_total(INCOMING_BYTES_TOTAL);
         Ok(settings)
     }
 
     async fn run(self, endpoint: quinn::Endpoint, ready: mpsc::Sender<Ready>) {
-        // Dropped with the task, and all handshakes with it.
+        // Dropping the task aborts all handshakes.
         let mut handshakes = JoinSet::new();
         while let Some(incoming) = endpoint.accept().await {
             while handshakes.try_join_next().is_some() {}
-            let Ok(permit) = self.places.clone().try_acquire_owned() else {
+            let Ok(permit) = self.permits.clone().try_acquire_owned() else {
                 incoming.refuse();
                 continue;
             };
-            let taken = self.places_max - self.places.available_permits();
+            let taken = self.permits_max - self.permits.available_permits();
             if taken > self.unproved && !incoming.remote_address_validated() {
-                // Fails where a token came that is not good, which a new one would not mend.
+                // This fails if the client sent an invalid token, which another Retry would not fix.
                 if let Err(error) = incoming.retry() {
                     error.into_incoming().refuse();
                 }
                 continue;
             }
-            handshakes.spawn(self.shake(incoming, permit, ready.clone()));
+            handshakes.spawn(self.run_handshake(incoming, permit, ready.clone()));
         }
     }
 
-    /// One handshake, within its time.
-    fn shake(
+    /// Runs one handshake with a timeout.
+    fn run_handshake(
         &self,
         incoming: quinn::Incoming,
         permit: OwnedSemaphorePermit,
@@ -163,16 +163,16 @@ impl Accepting {
         let settings = self.settings(&current);
         let peer = incoming.remote_address();
         async move {
-            let shaken = async { handshake(&certificates, &current, incoming, Arc::new(settings?)).await };
-            match tokio::time::timeout(timeout, shaken).await {
+            let handshaking = async { handshake(&certificates, &current, incoming, Arc::new(settings?)).await };
+            match tokio::time::timeout(timeout, handshaking).await {
                 Ok(Ok(connection)) => {
-                    // The only failure is that nobody listens any more.
+                    // This fails only if the listener was dropped.
                     let _ = ready.send(connection).await;
                 }
                 Ok(Err(error)) => tracing::debug!(door = "quic", %peer, %error, "connection refused"),
                 Err(_) => tracing::debug!(door = "quic", %peer, "handshake took too long"),
             }
-            // Held until the connection was taken: what waits to be taken is bounded too.
+            // Holding the permit until here also bounds the connections that wait for the queue.
             drop(permit);
         }
     }
@@ -180,7 +180,7 @@ impl Accepting {
 
 async fn handshake(
     certificates: &Certificates,
-    current: &Arc<Loaded>,
+    current: &Arc<TlsConfigs>,
     incoming: quinn::Incoming,
     settings: Arc<quinn::ServerConfig>,
 ) -> io::Result<Ready> {

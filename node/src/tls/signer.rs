@@ -1,4 +1,4 @@
-//! Signing with the node's own key: checkpoints of the audit trail.
+//! Signs audit checkpoints with the node's key.
 
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair};
@@ -12,7 +12,7 @@ use super::{Certificates, expiry};
 pub(super) struct NodeKey {
     leaf: Bytes,
     key: EcdsaKeyPair,
-    shown: MemberKey,
+    member_key: MemberKey,
 }
 
 impl NodeKey {
@@ -25,7 +25,7 @@ impl NodeKey {
         Ok(Self {
             leaf: Bytes::copy_from_slice(leaf),
             key,
-            shown: expiry::member_key(leaf)?,
+            member_key: expiry::member_key(leaf)?,
         })
     }
 
@@ -35,15 +35,15 @@ impl NodeKey {
         Ok(signature.map_err(|error| error.to_string())?.as_ref().to_vec())
     }
 
-    /// The key, as other nodes know it.
-    pub(super) fn shown(&self) -> MemberKey {
-        self.shown
+    /// Returns the key as the cluster records it.
+    pub(super) fn member_key(&self) -> MemberKey {
+        self.member_key
     }
 }
 
 impl Signer for Certificates {
     fn sign(&self, message: &[u8]) -> Result<Signed, SignerError> {
-        // One state of the files for both halves.
+        // Take the certificate and the key from the same version of the files.
         let current = self.current();
         Ok(Signed {
             certificate: current.signer.leaf.to_vec(),
@@ -52,6 +52,6 @@ impl Signer for Certificates {
     }
 
     fn member_key(&self) -> Option<MemberKey> {
-        Some(self.current().signer.shown())
+        Some(self.current().signer.member_key())
     }
 }

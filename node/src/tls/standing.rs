@@ -1,4 +1,4 @@
-//! Connections whose other side has shown a certificate, so that they can be told when it does not count any more.
+//! Tracks connections with a remote certificate, so that they can be notified when it is no longer trusted.
 
 use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -11,26 +11,26 @@ use raft::env::{PeerIdentity, Standing, Withdraw};
 use super::expiry;
 use crate::certs::{identity, serial};
 
-/// Connections that have ended are forgotten when at least this many are remembered.
+/// Minimum number of entries at which closed connections are pruned.
 const FORGET_FROM: usize = 64;
 
-/// Who began a connection, which decides how the other side's certificate is judged.
+/// The direction of a connection. It determines how the remote certificate is verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Side {
-    /// They did.
+    /// The remote side connected.
     Accepted,
-    /// We did.
+    /// This node connected.
     Dialled,
 }
 
-/// The standings of all connections that are up. Bounded by the listeners' own limits on connections.
+/// The standings of all open connections. The listeners' connection limits bound its size.
 #[derive(Default)]
-pub(super) struct Standings(Mutex<Kept>);
+pub(super) struct Standings(Mutex<Connections>);
 
 #[derive(Default)]
-struct Kept {
+struct Connections {
     entries: Vec<Entry>,
-    /// At how many entries those of ended connections are looked for: twice what was left the last time.
+    /// Number of entries that triggers the next pruning: twice the number left after the last one.
     forget_at: usize,
 }
 
@@ -41,19 +41,19 @@ struct Entry {
 }
 
 impl Standings {
-    fn kept(&self) -> MutexGuard<'_, Kept> {
+    fn kept(&self) -> MutexGuard<'_, Connections> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes note of a connection; `chain` begins with the leaf.
+    /// Registers a connection. `chain` begins with the leaf.
     ///
     /// # Errors
-    /// The leaf names nobody, or more than one.
+    /// The leaf does not name exactly one identity.
     pub(super) fn admit(&self, side: Side, chain: &[CertificateDer<'_>]) -> io::Result<PeerIdentity> {
         let denied = |why: String| io::Error::new(io::ErrorKind::PermissionDenied, why);
         let leaf = chain
             .first()
-            .ok_or_else(|| denied("no certificate was shown".to_owned()))?;
+            .ok_or_else(|| denied("no certificate was presented".to_owned()))?;
         let uri = identity::of_certificate(leaf).map_err(denied)?;
         let not_after = expiry::not_after(leaf).map_err(denied)?;
         let (withdraw, standing) = Standing::revocable();
@@ -83,7 +83,7 @@ impl Standings {
         Ok(identity)
     }
 
-    /// Withdraws the standing of every connection that is `lost`. Answers how many these are.
+    /// Withdraws the standing of every connection for which `lost` returns true. Returns their number.
     pub(super) fn withdraw(&self, lost: impl Fn(Side, &[CertificateDer<'static>]) -> bool) -> usize {
         let mut kept = self.kept();
         let mut withdrawn = 0;
@@ -117,7 +117,7 @@ mod tests {
     use crate::certs::{authority, issue};
 
     #[test]
-    fn ended_connections_are_forgotten_and_lost_ones_are_told() {
+    fn closed_connections_are_pruned_and_untrusted_ones_withdrawn() {
         let made = authority::create("m", 10).unwrap();
         let (file, key) = (std::path::Path::new("ca.crt"), std::path::Path::new("ca.key"));
         let ca = authority::Authority::from_pem(&made.certificate, &made.key, file, key).unwrap();

@@ -62,8 +62,8 @@ impl Mesh {
     }
 }
 
-async fn listen(door: Door, of: &(Arc<Certificates>, Tls)) -> TlsListen {
-    TlsListen::bind((Ipv4Addr::LOCALHOST, 0).into(), door, of.0.clone(), &of.1)
+async fn listen(listener: ListenerKind, of: &(Arc<Certificates>, Tls)) -> TlsListen {
+    TlsListen::bind((Ipv4Addr::LOCALHOST, 0).into(), listener, of.0.clone(), &of.1)
         .await
         .unwrap()
 }
@@ -80,7 +80,8 @@ fn dial(of: &(Arc<Certificates>, Tls)) -> TlsDial {
     TlsDial::new(of.0.clone(), Duration::from_secs(2))
 }
 
-/// Whether a dialled connection carries bytes: in TLS 1.3 a client learns late that it was refused.
+/// Returns true if a dialled connection carries bytes. In TLS 1.3, a client learns of a rejection only after its
+/// handshake.
 async fn works(dial: &TlsDial, to: &Target, listen: &mut TlsListen) -> bool {
     let accepted = async {
         let (mut stream, _) = listen.accept().await.ok()?;
@@ -103,50 +104,50 @@ async fn works(dial: &TlsDial, to: &Target, listen: &mut TlsListen) -> bool {
 }
 
 #[tokio::test]
-async fn nodes_of_a_cluster_reach_each_other_and_know_who_is_there() {
+async fn nodes_of_a_cluster_authenticate_each_other() {
     let mesh = Mesh::new();
     let (one, two) = (
         mesh.certificates(node("m", "c", 1)),
         mesh.certificates(node("m", "c", 2)),
     );
-    let mut door = listen(Door::Raft, &one).await;
-    let to = target(&door, Some(1), Purpose::Raft);
+    let mut listener = listen(ListenerKind::Raft, &one).await;
+    let to = target(&listener, Some(1), Purpose::Raft);
     let dialler = dial(&two);
-    let (accepted, dialled) = tokio::join!(door.accept(), dialler.dial(&to));
+    let (accepted, dialled) = tokio::join!(listener.accept(), dialler.dial(&to));
     let (accepted, dialled) = (accepted.unwrap().1, dialled.unwrap().1);
     assert_eq!(accepted.identity.unwrap().uri, "spiffe://m/cluster/c/node/2");
     assert_eq!(dialled.identity.unwrap().uri, "spiffe://m/cluster/c/node/1");
-    assert!(works(&dial(&two), &to, &mut door).await);
+    assert!(works(&dial(&two), &to, &mut listener).await);
     assert!(
-        !works(&dial(&two), &target(&door, Some(3), Purpose::Raft), &mut door).await,
+        !works(&dial(&two), &target(&listener, Some(3), Purpose::Raft), &mut listener).await,
         "not the expected node"
     );
 }
 
 #[tokio::test]
-async fn strangers_stay_outside_the_raft_port() {
+async fn raft_connection_fails_for_other_mesh_cluster_or_authority() {
     let (mesh, other) = (Mesh::new(), Mesh::new());
     let one = mesh.certificates(node("m", "c", 1));
-    let mut door = listen(Door::Raft, &one).await;
-    let to = target(&door, None, Purpose::Raft);
-    // Who dials judges too: a node of another mesh or cluster wants nothing of this one.
+    let mut listener = listen(ListenerKind::Raft, &one).await;
+    let to = target(&listener, None, Purpose::Raft);
+    // The dialler verifies too: a node of another mesh or cluster rejects this one.
     for stranger in [node("m", "d", 2), node("n", "c", 2)] {
         let theirs = mesh.certificates(stranger.clone());
-        assert!(!works(&dial(&theirs), &to, &mut door).await, "{stranger}");
+        assert!(!works(&dial(&theirs), &to, &mut listener).await, "{stranger}");
     }
     let forged = other.certificates(node("m", "c", 2));
-    assert!(!works(&dial(&forged), &to, &mut door).await, "another authority's");
+    assert!(!works(&dial(&forged), &to, &mut listener).await, "another authority's");
     let wrong = Certificates::load(&one.1, node("m", "c", 2)).unwrap_err().to_string();
     assert!(wrong.contains("node/1") && wrong.contains("node/2"), "{wrong}");
 }
 
 #[tokio::test]
-async fn the_raft_port_asks_for_a_certificate_and_says_whose_it_was() {
+async fn raft_port_requires_certificate_and_reports_identity() {
     let mesh = Mesh::new();
     let one = mesh.certificates(node("m", "c", 1));
-    let mut door = listen(Door::Raft, &one).await;
+    let mut listener = listen(ListenerKind::Raft, &one).await;
     for (name, certificate) in [
-        ("nobody", None),
+        ("anonymous", None),
         (
             "client",
             Some(Identity::Client {
@@ -156,15 +157,15 @@ async fn the_raft_port_asks_for_a_certificate_and_says_whose_it_was() {
         ),
     ] {
         let connector = client(&mesh, certificate.map(|identity| mesh.files(name, &identity)));
-        let stream = tokio::net::TcpStream::connect(door.local_addr().unwrap())
+        let stream = tokio::net::TcpStream::connect(listener.local_addr().unwrap())
             .await
             .unwrap();
         let server = rustls::pki_types::ServerName::try_from("127.0.0.1").unwrap();
-        let accepted = async { tokio::time::timeout(Duration::from_millis(800), door.accept()).await };
+        let accepted = async { tokio::time::timeout(Duration::from_millis(800), listener.accept()).await };
         let (accepted, connected) = tokio::join!(accepted, connector.connect(server, stream));
         drop(connected);
         match name {
-            "nobody" => assert!(accepted.is_err()),
+            "anonymous" => assert!(accepted.is_err()),
             _ => assert_eq!(
                 accepted.unwrap().unwrap().1.identity.unwrap().uri,
                 "spiffe://m/client/ops"
@@ -173,7 +174,7 @@ async fn the_raft_port_asks_for_a_certificate_and_says_whose_it_was() {
     }
 }
 
-/// A client of another program than ours.
+/// Returns a plain rustls client.
 fn client(mesh: &Mesh, files: Option<Tls>) -> tokio_rustls::TlsConnector {
     let mut roots = rustls::RootCertStore::empty();
     roots
@@ -200,41 +201,41 @@ fn client(mesh: &Mesh, files: Option<Tls>) -> tokio_rustls::TlsConnector {
 async fn the_api_takes_callers_without_a_certificate_and_checks_those_with_one() {
     let (mesh, other) = (Mesh::new(), Mesh::new());
     let one = mesh.certificates(node("m", "c", 1));
-    let mut door = listen(Door::Api, &one).await;
+    let mut listener = listen(ListenerKind::Api, &one).await;
     let connector = client(&mesh, None);
-    let stream = tokio::net::TcpStream::connect(door.local_addr().unwrap())
+    let stream = tokio::net::TcpStream::connect(listener.local_addr().unwrap())
         .await
         .unwrap();
     let name = rustls::pki_types::ServerName::try_from("127.0.0.1").unwrap();
-    let (accepted, connected) = tokio::join!(door.accept(), connector.connect(name, stream));
+    let (accepted, connected) = tokio::join!(listener.accept(), connector.connect(name, stream));
     connected.unwrap();
     let info = accepted.unwrap().1;
     assert!(info.identity.is_none() && info.tls);
     assert_eq!(info.transport.unwrap().as_str(), "h1");
 
-    let to = target(&door, Some(1), Purpose::Api);
-    assert!(works(&dial(&mesh.certificates(node("m", "c", 2))), &to, &mut door).await);
-    assert!(!works(&dial(&other.certificates(node("m", "c", 2))), &to, &mut door).await);
+    let to = target(&listener, Some(1), Purpose::Api);
+    assert!(works(&dial(&mesh.certificates(node("m", "c", 2))), &to, &mut listener).await);
+    assert!(!works(&dial(&other.certificates(node("m", "c", 2))), &to, &mut listener).await);
 }
 
 #[tokio::test]
-async fn silent_connections_hold_up_nobody() {
+async fn silent_connections_do_not_block_others() {
     let mesh = Mesh::new();
     let (one, two) = (
         mesh.certificates(node("m", "c", 1)),
         mesh.certificates(node("m", "c", 2)),
     );
-    let mut door = listen(Door::Raft, &one).await;
+    let mut listener = listen(ListenerKind::Raft, &one).await;
     let mut silent = Vec::new();
     for _ in 0..4 {
         silent.push(
-            tokio::net::TcpStream::connect(door.local_addr().unwrap())
+            tokio::net::TcpStream::connect(listener.local_addr().unwrap())
                 .await
                 .unwrap(),
         );
     }
-    // All places are taken until their time is up; then there is room again.
-    assert!(works(&dial(&two), &target(&door, Some(1), Purpose::Raft), &mut door).await);
+    // The silent connections hold all permits until their handshakes time out.
+    assert!(works(&dial(&two), &target(&listener, Some(1), Purpose::Raft), &mut listener).await);
 }
 
 #[tokio::test]
@@ -244,10 +245,10 @@ async fn certificates_are_replaced_while_connections_go_on() {
         mesh.certificates(node("m", "c", 1)),
         mesh.certificates(node("m", "c", 2)),
     );
-    let mut door = listen(Door::Raft, &one).await;
-    let to = target(&door, Some(1), Purpose::Raft);
+    let mut listener = listen(ListenerKind::Raft, &one).await;
+    let to = target(&listener, Some(1), Purpose::Raft);
     let dialler = dial(&two);
-    let (accepted, dialled) = tokio::join!(door.accept(), dialler.dial(&to));
+    let (accepted, dialled) = tokio::join!(listener.accept(), dialler.dial(&to));
     let (mut here, mut there) = (accepted.unwrap().0, dialled.unwrap().0);
 
     // Node 1 trusts the next authority only, and has its certificate from it.
@@ -259,19 +260,19 @@ async fn certificates_are_replaced_while_connections_go_on() {
     here.read_exact(&mut bytes).await.unwrap();
     assert_eq!(&bytes, b"still here");
     assert!(
-        !works(&dial(&two), &to, &mut door).await,
-        "the old authority's node is a stranger now"
+        !works(&dial(&two), &to, &mut listener).await,
+        "a node of the old authority must be rejected"
     );
     two.0.reload(&next.files("two", &node("m", "c", 2)), |_| true).unwrap();
-    assert!(works(&dial(&two), &to, &mut door).await);
+    assert!(works(&dial(&two), &to, &mut listener).await);
 
-    // What cannot be used changes nothing.
+    // A failed reload changes nothing.
     let broken = Tls {
         key_file: "/nowhere".into(),
         ..files
     };
     assert!(one.0.reload(&broken, |_| true).is_err());
-    assert!(works(&dial(&two), &to, &mut door).await);
+    assert!(works(&dial(&two), &to, &mut listener).await);
 }
 
 #[test]
@@ -318,7 +319,7 @@ fn a_signature_and_its_certificate_are_of_one_key_while_keys_are_replaced() {
 }
 
 #[tokio::test]
-async fn connections_whose_authority_was_dropped_are_told_and_no_others() {
+async fn removing_an_authority_withdraws_only_its_connections() {
     let (old, new) = (Mesh::new(), Mesh::new());
     let bundle = |name: &str, of: &[&Mesh], tls: &Tls| {
         let text = of
@@ -334,22 +335,22 @@ async fn connections_whose_authority_was_dropped_are_told_and_no_others() {
     let (one, two) = (node("m", "c", 1), node("m", "c", 2));
     let (here, before) = old.certificates(one.clone());
     let (there, dialling) = old.certificates(two.clone());
-    // Both trust both; the one who listens has its certificate from the new authority already.
+    // Both nodes trust both CAs. The listening node already has a certificate from the new CA.
     let leaf = new.files("one", &one);
     here.reload(&bundle("both", &[&old, &new], &leaf), |_| true).unwrap();
     there
         .reload(&bundle("both", &[&old, &new], &dialling), |_| true)
         .unwrap();
     assert_eq!(here.nearest_expiry().unwrap().of, expiry::Use::Node);
-    let mut door = listen(Door::Raft, &(here.clone(), before)).await;
-    let to = target(&door, Some(1), Purpose::Raft);
+    let mut listener = listen(ListenerKind::Raft, &(here.clone(), before)).await;
+    let to = target(&listener, Some(1), Purpose::Raft);
     let dialler = TlsDial::new(there.clone(), Duration::from_secs(2));
-    let (accepted, dialled) = tokio::join!(door.accept(), dialler.dial(&to));
+    let (accepted, dialled) = tokio::join!(listener.accept(), dialler.dial(&to));
     let (by_old, to_new) = (accepted.unwrap(), dialled.unwrap());
     there
         .reload(&bundle("both", &[&old, &new], &new.files("two", &two)), |_| true)
         .unwrap();
-    let (accepted, dialled) = tokio::join!(door.accept(), dialler.dial(&to));
+    let (accepted, dialled) = tokio::join!(listener.accept(), dialler.dial(&to));
     let (by_new, _to_new) = (accepted.unwrap(), dialled.unwrap());
 
     assert_eq!(here.reload(&bundle("new", &[&new], &leaf), |_| true).unwrap(), 1);
@@ -357,13 +358,13 @@ async fn connections_whose_authority_was_dropped_are_told_and_no_others() {
     let told = tokio::time::timeout(Duration::from_secs(5), async { standing(&by_old.1).withdrawn().await });
     told.await.unwrap();
     assert!(!standing(&by_new.1).is_withdrawn() && !standing(&to_new.1).is_withdrawn());
-    // Who dialled judges likewise: back to the old authority alone, what answered with a new leaf is disowned.
+    // The dialler behaves alike: once it trusts only the old CA, connections to the new certificate are withdrawn.
     assert_eq!(there.reload(&bundle("old", &[&old], &dialling), |_| true).unwrap(), 2);
     assert!(standing(&to_new.1).is_withdrawn());
 }
 
 #[test]
-fn the_ends_of_all_certificates_in_use_are_shown() {
+fn expiry_metric_covers_all_certificates_in_use() {
     let mesh = Mesh::new();
     let (one, tls) = mesh.certificates(node("m", "c", 1));
     let mut registry = prometheus_client::registry::Registry::default();
@@ -388,7 +389,7 @@ fn the_ends_of_all_certificates_in_use_are_shown() {
     let nearest = one.nearest_expiry().unwrap();
     assert_eq!((nearest.of, nearest.unix_s()), (expiry::Use::Node, end));
 
-    // The certificate before the last is not shown any more.
+    // The replaced certificate's sample is removed.
     one.reload(&mesh.files("next", &node("m", "c", 1)), |_| true).unwrap();
     let second = samples();
     assert_eq!(

@@ -1,4 +1,4 @@
-//! How a dialled node's certificate is judged: by authority and identity, not by host name.
+//! Verifies a dialled node's certificate by CA and SPIFFE id, not by host name.
 
 use std::sync::Arc;
 
@@ -16,8 +16,8 @@ use crate::certs::identity::{self, Identity};
 /// Accepts nodes of our own mesh and cluster whose certificate one of our authorities signed. For a link it accepts the
 /// nodes of any cluster of the mesh, and the witness.
 ///
-/// The address a node is dialled at says nothing of who it is: addresses move, and a name in a
-/// certificate would only repeat what the configuration says. Its SPIFFE id does.
+/// The SPIFFE id identifies a node, and its address does not. Addresses change, and a host name in a certificate would
+/// only repeat the configuration.
 #[derive(Clone, Debug)]
 pub(super) struct NodeVerifier {
     roots: Arc<RootCertStore>,
@@ -78,7 +78,7 @@ impl NodeVerifier {
         Err(format!("the certificate of {found} {why}"))
     }
 
-    /// Checks a chain as of a time, without asking whose it is.
+    /// Verifies a chain at a given time, without checking its identity.
     pub(super) fn verify_chain(&self, chain: &[CertificateDer<'_>], at: UnixTime) -> Result<(), Error> {
         let (leaf, intermediates) = chain
             .split_first()
@@ -119,8 +119,8 @@ impl ServerCertVerifier for NodeVerifier {
         }
         self.verify_signed(end_entity, intermediates, now)?;
         let uri = identity::of_certificate(end_entity).map_err(Error::General)?;
-        if !is_fellow(&self.own, &uri) {
-            return Err(Error::General(format!("{uri} is no node of this mesh and cluster")));
+        if !is_in_same_cluster(&self.own, &uri) {
+            return Err(Error::General(format!("{uri} is not a node of this mesh and cluster")));
         }
         Ok(ServerCertVerified::assertion())
     }
@@ -148,8 +148,8 @@ impl ServerCertVerifier for NodeVerifier {
     }
 }
 
-/// Whether `uri` is a node of the same mesh and cluster as `own`.
-fn is_fellow(own: &Identity, uri: &str) -> bool {
+/// Returns true if `uri` is a node of the same mesh and cluster as `own`.
+fn is_in_same_cluster(own: &Identity, uri: &str) -> bool {
     match (own, Identity::parse(uri)) {
         (
             Identity::Node { mesh, cluster, .. },

@@ -18,7 +18,7 @@ use crate::logs::{self, Levels};
 use crate::printing::println;
 use crate::reload::{self, Group};
 use crate::signals;
-use crate::tls::{Certificates, Door, TlsListen};
+use crate::tls::{Certificates, ListenerKind, TlsListen};
 
 /// Interval between warnings about a certificate or statement that expires soon.
 const WARN_EVERY: Duration = Duration::from_secs(3_600);
@@ -30,7 +30,7 @@ pub struct Options {
     /// `[attestation]` and `[log]` as for a node.
     #[arg(long, value_name = "FILE", value_parser = input_file())]
     config: PathBuf,
-    /// Only check the configuration, and the files it names; run nothing.
+    /// Check the configuration and the files that it names, then exit.
     #[arg(long)]
     check_config: bool,
 }
@@ -52,12 +52,12 @@ pub async fn run(options: &Options) -> Result<(), Failure> {
     let attestation = Attestation::default();
     attestation.load(&config.attestation).map_err(invalid)?;
     if options.check_config {
-        println!("{}: good, for the witness of mesh {mesh}", options.config.display());
+        println!("{}: valid for the witness of mesh {mesh}", options.config.display());
         return Ok(());
     }
     let store = Arc::new(StateFile::open(&config.witness.data_dir)?);
     let address = config.witness.listen;
-    let listen = TlsListen::bind(address, Door::Api, certificates.clone(), &config.tls).await;
+    let listen = TlsListen::bind(address, ListenerKind::Api, certificates.clone(), &config.tls).await;
     let listen = listen.map_err(|error| {
         Failure::new(
             Exit::Failed,
@@ -79,7 +79,7 @@ pub async fn run(options: &Options) -> Result<(), Failure> {
         levels,
     };
     tokio::select! {
-        served = serve(env, stop.asked()) => served,
+        served = serve(env, stop.received()) => served,
         failure = store.failure() => Err(failure),
         () = reloader.run(&options.config, signal) => Ok(()),
     }
@@ -111,7 +111,7 @@ impl Reloader {
         let mut warnings = tokio::time::interval(WARN_EVERY);
         loop {
             tokio::select! {
-                () = signal.asked() => match WitnessConfig::load(file) {
+                () = signal.received() => match WitnessConfig::load(file) {
                     Ok(config) => {
                         reload::warn_of_restart(&config.changes_needing_restart(&started));
                         (self.watched, self.config) = (watched(&config), config);

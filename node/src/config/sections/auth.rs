@@ -1,4 +1,4 @@
-//! `[auth]`: whose tokens and certificates count, and for what.
+//! `[auth]`: the accepted tokens and client certificates, and their scopes.
 
 use std::path::PathBuf;
 
@@ -6,34 +6,36 @@ use crate::config::settings::{required, section, within};
 use crate::config::value::{Paths, Tables, Texts};
 
 section! {
-    /// Who may do what. Read again on SIGHUP; the files named here also when they change.
+    /// Authentication and authorization. Reloaded on SIGHUP, except for `session_max_s`. The files named here are also
+    /// reloaded when they change.
     pub struct Auth {
-        /// The issuer (`iss`) that tokens have to name. Their audience (`aud`) is the mesh's id.
+        /// The issuer (`iss`) that tokens must name. Their audience (`aud`) must be the mesh's id.
         issuer: String = "meshkit" => within(1, 256);
-        /// Difference between the clocks of issuer and node that is forgiven.
+        /// Tolerated clock skew between the token issuer and this node.
         clock_skew_s: u64 = 30_u64 => within(0, 600);
-        /// A JWKS file with further keys, if any.
+        /// A JWKS file with additional public keys.
         jwks_file: Option<PathBuf> = None;
-        /// Files with public keys that tokens may be signed with, PEM, one or more in each. The kind
-        /// of key decides the algorithm: P-256 is ES256, Ed25519 EdDSA, RSA RS256.
+        /// PEM files with public keys that verify tokens, one or more per file. The key type determines the algorithm:
+        /// ES256 for P-256, EdDSA for Ed25519, RS256 for RSA.
         key_files: Paths = Paths::default() => within(0, 64);
-        /// The longest that a browser's session lasts. It ends with the token that it was traded for at the latest.
+        /// Maximum duration of a browser session. A session never outlives the token that created it.
         session_max_s: u64 = 3_600_u64 => within(10, 86_400);
-        /// Client certificates that may act without a token, and as whom.
+        /// Grants a subject and scopes to client certificates, which then need no token.
         binding: Tables<AuthBinding> = Tables::default() => within(0, 1_024);
     }
 }
 
 section! {
-    /// What the owner of a client certificate may do.
+    /// The subject and scopes of matching client certificates.
     pub struct AuthBinding {
-        /// The SPIFFE id in the certificate: `spiffe://`, this mesh, a path. A segment of the path
-        /// that is `*` stands for any one segment.
+        /// The certificate's SPIFFE id: `spiffe://`, this mesh's id, and a path. A path segment of `*` matches any one
+        /// segment.
         spiffe: String = "spiffe://mesh-1/client/ops" => required().within(10, 512);
-        /// The name under which it acts, is audited and approves. Empty: the SPIFFE id.
+        /// The principal's name in the audit trail and in approvals. If empty, the SPIFFE id is used.
         subject: String = "" => within(0, 256);
-        /// Scopes: `mesh.read`, `mesh.observe`, `mesh.operate`, `mesh.admin`; for peers, bound as
-        /// `spiffe://<mesh>/peer/*`, also `mesh.peer`; for `spiffe://<mesh>/service/*`, also `mesh.join`.
+        /// The granted scopes: `mesh.read`, `mesh.observe`, `mesh.operate` or `mesh.admin`. Peers
+        /// (`spiffe://<mesh>/peer/*`) can also have `mesh.peer`, and services (`spiffe://<mesh>/service/*`)
+        /// `mesh.join`.
         scopes: Texts = Texts::from(&["mesh.read"][..]) => required().within(1, 5);
     }
 }

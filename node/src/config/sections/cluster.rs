@@ -1,4 +1,4 @@
-//! `[node]` and `[mesh]`: who this node is, and whom it belongs to.
+//! `[node]` and `[mesh]`: this node's identity and its cluster.
 
 use std::path::PathBuf;
 
@@ -9,11 +9,11 @@ use crate::config::value::Tables;
 section! {
     /// This process.
     pub struct Node {
-        /// The node's number in its cluster. Never given to another machine again.
+        /// The node's id in its cluster. Never reuse it for another machine.
         id: u64 = 1_u64 => required().within(1, INTEGER_MAX);
-        /// Where everything is kept that the node has to remember. One node, one directory.
+        /// The directory of the node's persistent data. Each node needs its own.
         data_dir: PathBuf = "/var/lib/meshkit" => required();
-        /// How long a stop may take: handing leadership away, ending requests, flushing.
+        /// Timeout for a graceful shutdown: transferring leadership, finishing requests and flushing.
         shutdown_timeout_ms: u64 = 10_000_u64 => within(100, 600_000);
     }
 }
@@ -23,26 +23,26 @@ section! {
     pub struct Mesh {
         /// The mesh's name: `a-z 0-9 . _ -`, at most 64 characters. Part of every certificate.
         id: String = "mesh-1" => required().within(1, 64);
-        /// The name of this node's cluster: as `id`.
+        /// The name of this node's cluster, in the same format as `id`.
         cluster: String = "main" => required().within(1, 64);
-        /// The region the cluster is in, as peers name theirs. Empty: not stated.
+        /// The cluster's region, named as peers name theirs. May be empty.
         region: String = "" => within(0, 64);
-        /// How long a step of a drain is left to be noticed by data planes before the next.
+        /// Delay between the steps of a drain, so that data planes can notice each step.
         drain_settle_ms: u64 = 200_u64 => within(0, 600_000);
-        /// The nodes that make up the cluster when it is first started. Read by `init`, and by a
-        /// node that has no data yet; afterwards the replicated membership counts.
+        /// The initial members of the cluster. Read by `init`, and by a node that has no data yet. After that, the
+        /// replicated membership applies.
         members: Tables<Member> = Tables::default() => within(0, 9);
     }
 }
 
 section! {
-    /// One node of the cluster at its first start.
+    /// One initial member of the cluster.
     pub struct Member {
-        /// Its `node.id`.
+        /// The member's `node.id`.
         id: u64 = 1_u64 => required().within(1, INTEGER_MAX);
-        /// Where other nodes reach its Raft listener: `host:port`.
+        /// The `host:port` at which other nodes reach its Raft listener.
         raft: String = "127.0.0.1:7501" => required().within(3, 261);
-        /// Where clients and other nodes reach its API: `host:port`.
+        /// The `host:port` at which clients and other nodes reach its API.
         api: String = "127.0.0.1:7401" => required().within(3, 261);
     }
 }

@@ -1,4 +1,5 @@
-//! The sections of the configuration file, one file each where a section is long.
+//! The sections of the configuration file. Their doc comments become the text of `config print-default` and
+//! `docs/configuration.md`.
 
 mod api;
 mod auth;
@@ -16,5 +17,5 @@ pub use raft::Raft;
 pub use regions::{Attestation, Replication, Witness};
 pub use storage::{Retention, Storage};
 
-/// Exactly representable in JSON: identifiers and counts stay below.
+/// The largest integer that JSON represents exactly. Ids and counts do not exceed it.
 pub(super) const INTEGER_MAX: u64 = (1 << 53) - 1;

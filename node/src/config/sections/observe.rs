@@ -7,25 +7,25 @@ use crate::config::settings::{section, within};
 use crate::config::value::words;
 
 words! {
-    /// How log lines look.
+    /// The format of log lines.
     pub enum LogFormat {
-        /// Lines for people.
+        /// Human-readable lines.
         Text = "text",
-        /// One JSON object a line.
+        /// One JSON object per line.
         Json = "json",
     }
 }
 
 words! {
-    /// How much is logged.
+    /// The minimum severity that is logged.
     pub enum LogLevel {
-        /// What needs attention now.
+        /// Failures that need attention now.
         Error = "error",
-        /// What may need attention.
+        /// Conditions that may need attention.
         Warn = "warn",
-        /// What happened.
+        /// Normal events.
         Info = "info",
-        /// How it happened.
+        /// Details for debugging.
         Debug = "debug",
         /// Everything.
         Trace = "trace",
@@ -33,25 +33,25 @@ words! {
 }
 
 section! {
-    /// The audit trail in files on this node, `audit-<number>.jsonl`, beside the one that is replicated: a line for
-    /// each record, as this node applies it, and for each request that it refuses for its scope or rate.
+    /// Local copy of the replicated audit trail, in files named `audit-<number>.jsonl`. The node writes a line for each
+    /// record that it applies, and for each request that it rejects for scope or rate.
     pub struct Audit {
-        /// Where the files are. If absent: `audit` in `node.data_dir`.
+        /// The directory of the files. If unset, `audit` in `node.data_dir` is used.
         directory: Option<PathBuf> = None;
-        /// A file that has reached this size is followed by the next.
+        /// Size at which a file is rotated.
         file_bytes_max: u64 = 33_554_432_u64 => within(4_096, 17_179_869_184);
-        /// How many files are kept; the oldest go. 0: none is written.
+        /// Number of files to keep. The oldest are deleted. 0: no files are written.
         files_max: u64 = 8_u64 => within(0, 10_000);
     }
 }
 
 section! {
-    /// Log lines, on standard error. Read again on SIGHUP (but the format).
+    /// Logging to standard error. Reloaded on SIGHUP, except for `format`.
     pub struct Log {
         /// `error`, `warn`, `info`, `debug` or `trace`.
         level: LogLevel = LogLevel::Info;
-        /// Exceptions by part, such as `raft=debug,api_server=trace`. Empty: none. Parts are `access`, `api_server`,
-        /// `controllers`, `node`, `raft` and `raft_rocksdb`, their modules (`raft::net`), and the libraries below.
+        /// Levels for single components, such as `raft=debug,api_server=trace`. Components are `access`, `api_server`,
+        /// `controllers`, `node`, `raft` and `raft_rocksdb`, their modules (`raft::net`), and libraries such as `h2`.
         filter: String = "" => within(0, 1_024);
         /// `text` or `json`.
         format: LogFormat = LogFormat::Text;
@@ -59,14 +59,14 @@ section! {
 }
 
 section! {
-    /// Metrics and traces. Metrics are always at `/metrics` on the API listener too.
+    /// Metrics and traces. The API listener always serves metrics at `/metrics`.
     pub struct Telemetry {
-        /// A further listener for `/metrics` alone, without TLS: a loopback address. None if absent.
+        /// Loopback address of an additional listener that serves only `/metrics`, without TLS. Off if unset.
         metrics_listen: Option<SocketAddr> = None;
-        /// Where traces are sent, as OTLP over gRPC without TLS: a collector on this machine or in a network that is trusted,
-        /// such as `http://127.0.0.1:4317`. None are made if absent.
+        /// The collector that receives traces as OTLP over gRPC, such as `http://127.0.0.1:4317`. There is no TLS, so
+        /// use this machine or a trusted network. Tracing is off if unset.
         otlp_endpoint: Option<String> = None;
-        /// Of a thousand requests whose callers are in no trace, how many begin one.
+        /// Number of requests per thousand that start a trace, among those without a trace context.
         otlp_sampled_per_1000: u64 = 1_000_u64 => within(0, 1_000);
     }
 }

@@ -12,13 +12,13 @@ section! {
         /// API addresses (`host:port`) of nodes of other clusters. If any is given, an empty cluster is
         /// seeded from there and never begins a mesh of its own. Set it on every node of a new region.
         follow: Texts = Texts::default() => within(0, 64);
-        /// Move links to HTTP/3 if UDP gets through. Otherwise they use HTTP/2.
+        /// Upgrade links to HTTP/3 if UDP is not blocked. Otherwise they use HTTP/2.
         http3: bool = true;
     }
 }
 
 section! {
-    /// Signed statements on links between regions. Read again on SIGHUP, and when the files change.
+    /// Signed statements on links between regions. Reloaded on SIGHUP, and when the files change.
     pub struct Attestation {
         /// The statement that this process presents, from `meshkit-node certs attest`.
         statement_file: Option<PathBuf> = None;
