@@ -1,4 +1,4 @@
-//! What every command has at hand.
+//! State that every command shares.
 
 use std::{
     io,
@@ -18,9 +18,9 @@ use crate::{
     values::Freshness,
 };
 
-/// Streams, output format, and the way to the mesh.
+/// The output streams, the output format and the client of one command.
 pub struct App<'a> {
-    /// Where output goes.
+    /// Standard output and standard error.
     pub streams: &'a mut Streams,
     format: Sourced<Format>,
     flags: Flags,
@@ -28,13 +28,13 @@ pub struct App<'a> {
     detach: DetachNote,
     /// Notified by [`Self::end_with_reader`].
     watch_began: Arc<Notify>,
-    /// Made when it is first needed.
+    /// Created on first use.
     client: Mutex<Option<Client>>,
-    /// What was said of the way to the mesh last.
-    told: String,
-    /// The trace that this command is.
+    /// The last downgrade note, kept so that it is not repeated.
+    downgrade_note: String,
+    /// The W3C `traceparent` of this command, if it is traced.
     pub traceparent: Option<String>,
-    /// How fresh what is read has to be, where that was said.
+    /// The value of `--consistency`, if given.
     pub consistency: Option<Freshness>,
     /// The only cluster that requests may go to.
     pub in_cluster: Option<String>,
@@ -50,29 +50,29 @@ impl<'a> App<'a> {
             detach: Arc::new(Mutex::new(None)),
             watch_began: Arc::default(),
             client: Mutex::new(None),
-            told: String::new(),
+            downgrade_note: String::new(),
             traceparent: None,
             consistency: None,
             in_cluster: None,
         }
     }
 
-    /// How fresh what is read has to be.
+    /// Returns the read consistency. The default is linearizable.
     pub fn freshness(&self) -> Freshness {
         self.consistency.unwrap_or(Freshness::Linearizable)
     }
 
-    /// The output format.
+    /// Returns the output format.
     pub fn format(&self) -> Format {
         self.format.value
     }
 
-    /// The output format and who chose it.
+    /// Returns the output format and its origin.
     pub fn format_sourced(&self) -> &Sourced<Format> {
         &self.format
     }
 
-    /// How values are to look in tables.
+    /// Returns the display options for tables.
     pub fn look(&self) -> Look {
         Look {
             wide: self.format() == Format::Wide,
@@ -82,12 +82,12 @@ impl<'a> App<'a> {
         }
     }
 
-    /// Where to connect and as whom.
+    /// Loads the context: endpoints and credential.
     pub fn context(&self) -> Result<Context, Failure> {
         Ok(Context::load(&self.flags, &self.environment)?)
     }
 
-    /// The client for the context: one for the whole command, with its connections.
+    /// Returns the client. The whole command shares one client and its connections.
     pub fn client(&self) -> Result<Client, Failure> {
         let mut made = self.client.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(client) = &*made {
@@ -156,8 +156,8 @@ impl<'a> App<'a> {
         self.line(&format!("Next: {}", self.with_connection_flags(command)))
     }
 
-    /// What there is to say to people, and was not said yet, of nodes that were asked over HTTP/2 because HTTP/3 was not
-    /// to be had.
+    /// Returns a note that lists the nodes for which the client fell back from HTTP/3 to HTTP/2, unless it was already
+    /// shown.
     pub fn downgrades(&mut self) -> Option<String> {
         let made = self.client.get_mut().unwrap_or_else(PoisonError::into_inner);
         let nodes: Vec<String> = made
@@ -165,29 +165,29 @@ impl<'a> App<'a> {
             .flat_map(Client::downgrades)
             .map(|(endpoint, why)| format!("{endpoint} ({})", why.describe()))
             .collect();
-        let told = nodes.join(", ");
-        if told.is_empty() || told == self.told {
+        let nodes = nodes.join(", ");
+        if nodes.is_empty() || nodes == self.downgrade_note {
             return None;
         }
-        self.told.clone_from(&told);
+        self.downgrade_note.clone_from(&nodes);
         Some(format!(
-            "HTTP/2 instead of HTTP/3 to {told}; --transport h2, or `transport = \"h2\"` in the context, saves trying"
+            "HTTP/2 instead of HTTP/3 to {nodes}; to skip HTTP/3, use --transport h2, or `transport = \"h2\"` in the context"
         ))
     }
 
-    /// Tells a terminal of them.
+    /// Prints the downgrade note if standard error is a terminal.
     pub fn tell_downgrades(&mut self) {
         if let Some(note) = self.downgrades() {
             self.tell(&note);
         }
     }
 
-    /// Shared with whoever hears of an interrupt.
+    /// Returns the note that the Ctrl-C handler prints.
     pub fn detach_note(&self) -> DetachNote {
         Arc::clone(&self.detach)
     }
 
-    /// From now on an interrupt says what was `left`, and how to `resume`.
+    /// Sets the message for Ctrl-C: `left` names what keeps running, and `resume` is the hint.
     pub fn on_interrupt(&self, left: &'static str, resume: String) {
         *self.detach.lock().unwrap_or_else(PoisonError::into_inner) = Some(Detach { left, resume });
     }
@@ -217,24 +217,24 @@ impl<'a> App<'a> {
         Ok(())
     }
 
-    /// Writes one line of the answer.
+    /// Writes one line of output.
     pub fn line(&mut self, text: &str) -> io::Result<()> {
         writeln!(self.streams.answers(), "{text}")
     }
 
-    /// Writes an answer that has its own line end.
+    /// Writes output that already ends with a newline.
     pub fn text(&mut self, text: &str) -> io::Result<()> {
         self.streams.answers().write_all(text.as_bytes())
     }
 
-    /// A line for people beside the data, also where they read it later: not where a program reads what is answered.
+    /// Writes a line to standard error, unless the format is JSON.
     pub fn remark(&mut self, text: &str) {
         if !self.format().is_machine() {
             self.streams.note(&clean(text));
         }
     }
 
-    /// A note for people on one line: only where standard error is a terminal.
+    /// Writes a line to standard error if it is a terminal.
     pub fn tell(&mut self, text: &str) {
         if self.streams.err_is_terminal {
             self.streams.note(&clean(text));

@@ -1,4 +1,4 @@
-//! The command line: what every command takes. The verbs' own arguments are beside the verbs.
+//! Global flags. Each subcommand defines its own arguments in its own file.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -16,15 +16,15 @@ use crate::{commands::Command, output::Format, values::Freshness};
     name = "mesh",
     version,
     about = "Operates a MeshKit mesh",
-    long_about = "Operates a MeshKit mesh. Any node will do as an endpoint: mutations find the active cluster and its leader by themselves.",
+    long_about = "Operates a MeshKit mesh. Any node can be the endpoint: mutations are routed to the leader of the active cluster.",
     disable_help_subcommand = true,
     arg_required_else_help = true,
     after_long_help = "Exit codes: 0 ok · 1 differs, denied, not found, unhealthy · 2 usage · 3 cannot connect, no leader · \
         4 authentication or scope · 5 conflict · 6 precondition, guardrail, limit · 7 timeout · 130 interrupted\n\n\
         Environment: MESH_CONTEXT MESH_ENDPOINTS MESH_CA MESH_TOKEN MESH_TOKEN_FILE MESH_CERT MESH_KEY MESH_TIMEOUT \
-        MESH_TRANSPORT MESH_OUTPUT. Flags win over the environment, the environment over the context file.\n\n\
-        Files: `-` is standard input where a file is read, and standard output where one is written; messages go to standard \
-        error then. If the program that reads the file ends early, `mesh` ends with exit code 141."
+        MESH_TRANSPORT MESH_OUTPUT. Flags override the environment, which overrides the context file.\n\n\
+        Files: `-` is standard input for an input file, and standard output for an output file; messages then go to standard \
+        error. If the program that reads the output exits early, `mesh` exits with code 141."
 )]
 pub struct Cli {
     #[command(flatten)]
@@ -40,7 +40,7 @@ pub struct Global {
     /// Context file (TOML) [default: ~/.config/meshkit/context.toml]
     #[arg(long, global = true, value_name = "FILE", value_parser = crate::values::input_file())]
     context: Option<PathBuf>,
-    /// Nodes to ask, in order: https://HOST:PORT,…
+    /// Nodes to contact, in order: https://HOST:PORT,…
     #[arg(long, global = true, value_name = "LIST")]
     endpoints: Option<String>,
     /// Send every request to this cluster [default: the active one; for members, leader and alarms, the first endpoint's]
@@ -49,7 +49,7 @@ pub struct Global {
     /// The mesh's CA certificate (PEM)
     #[arg(long, global = true, value_name = "FILE", value_parser = crate::values::input_file())]
     ca: Option<PathBuf>,
-    /// File that holds a bearer token
+    /// File that contains a bearer token
     #[arg(long, global = true, value_name = "FILE", value_parser = crate::values::input_file())]
     token_file: Option<PathBuf>,
     /// Client certificate (PEM); needs --key
@@ -58,13 +58,13 @@ pub struct Global {
     /// Key of the client certificate (PEM)
     #[arg(long, global = true, value_name = "FILE", value_parser = crate::values::input_file())]
     key: Option<PathBuf>,
-    /// Limit of each request, retries included, such as 20s [default: 10s]
+    /// Timeout of each request, including retries, such as 20s [default: 10s]
     #[arg(long, global = true, value_name = "DURATION", value_parser = crate::values::duration, allow_hyphen_values = true)]
     request_timeout: Option<Duration>,
-    /// How fresh what is read has to be: without a quorum, local shows what one node knows [default: linearizable]
+    /// Read consistency; local reads one node's state and needs no quorum [default: linearizable]
     #[arg(long, global = true, value_name = "HOW", value_enum, ignore_case = true)]
     pub(crate) consistency: Option<Freshness>,
-    /// Protocol: h3, h2, or auto for HTTP/3 where it can be had [default: auto]
+    /// Protocol: h3, h2, or auto to use HTTP/3 if available [default: auto]
     #[arg(long, global = true, value_name = "NAME")]
     transport: Option<String>,
     /// Output format [default: table]
@@ -79,7 +79,7 @@ pub struct Global {
 }
 
 impl Global {
-    /// What the SDK needs to know of them.
+    /// Returns the flags that the SDK resolves into a context.
     pub fn flags(&self) -> Flags {
         Flags {
             context: self.context.clone(),
@@ -94,7 +94,7 @@ impl Global {
     }
 }
 
-/// The output format: flag, then `MESH_OUTPUT`, then table.
+/// Returns the output format: from the flag, else from `MESH_OUTPUT`, else table.
 pub fn format(global: &Global, environment: &Environment) -> Result<Sourced<Format>, Error> {
     let flag = |value, name| {
         Ok(Sourced {

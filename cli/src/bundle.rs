@@ -1,4 +1,4 @@
-//! A support bundle: a compressed archive of small texts, with a table of contents that says what is missing.
+//! The support bundle: a compressed archive of small text files, with a table of contents that lists what is missing.
 
 pub mod scrub;
 
@@ -13,16 +13,16 @@ use flate2::{Compression, write::GzEncoder};
 use serde::Serialize;
 use tar::{EntryType, Header};
 
-/// Size of one text; what is beyond is cut off.
+/// Maximum size of one file. Longer files are truncated.
 const TEXT_BYTES_MAX: usize = 8 << 20;
-/// Size of all of them.
+/// Maximum size of all files together.
 const BUNDLE_BYTES_MAX: usize = 128 << 20;
 
-/// What becomes a bundle.
+/// A support bundle that is being collected.
 pub struct Bundle {
-    /// The folder that everything is in.
+    /// The top-level folder of the archive.
     folder: String,
-    /// When, in seconds since 1970.
+    /// Creation time, in seconds since the Unix epoch.
     made_s: u64,
     texts: Vec<(String, String)>,
     contents: Contents,
@@ -33,24 +33,24 @@ pub struct Bundle {
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Contents {
-    /// When, RFC 3339.
+    /// Creation time, in RFC 3339.
     pub made: String,
-    /// By which program.
+    /// The program that created the bundle.
     pub by: String,
-    /// Nodes, and whether they answered.
-    pub nodes: Vec<Visited>,
+    /// The nodes that were queried.
+    pub nodes: Vec<QueriedNode>,
     files: Vec<File>,
     missing: Vec<Missing>,
 }
 
-/// A node that was asked.
+/// The result of querying one node.
 #[derive(Debug, Serialize)]
-pub struct Visited {
-    /// Its id.
+pub struct QueriedNode {
+    /// The node's id.
     pub node: u64,
-    /// Where it was asked.
+    /// The address that was queried.
     pub api: String,
-    /// Why it did not answer; absent where it did.
+    /// The error, if the node did not respond.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
 }
@@ -71,7 +71,7 @@ struct Missing {
 }
 
 impl Bundle {
-    /// An empty one.
+    /// Creates an empty bundle.
     pub fn new(folder: String, made: jiff::Timestamp) -> Self {
         Self {
             folder,
@@ -86,7 +86,7 @@ impl Bundle {
         }
     }
 
-    /// Takes a text in under a name such as `nodes/1/log.txt`, without anything in it that looks like a credential.
+    /// Adds a file under a name such as `nodes/1/log.txt`. Removes anything that looks like a credential.
     pub fn add(&mut self, name: &str, text: &str, truncated: bool) {
         let (text, credentials_removed) = scrub::scrub(text);
         let room = TEXT_BYTES_MAX.min(BUNDLE_BYTES_MAX - self.bytes);
@@ -101,7 +101,7 @@ impl Bundle {
         self.texts.push((name.to_owned(), kept.to_owned()));
     }
 
-    /// Notes what could not be had, and why.
+    /// Records a file that could not be collected, and the error.
     pub fn missing(&mut self, name: &str, error: &str) {
         self.contents.missing.push(Missing {
             name: name.to_owned(),
@@ -109,18 +109,18 @@ impl Bundle {
         });
     }
 
-    /// Notes a node that was asked.
-    pub fn visited(&mut self, visited: Visited) {
+    /// Records a node that was queried.
+    pub fn visited(&mut self, visited: QueriedNode) {
         self.contents.nodes.push(visited);
     }
 
-    /// How many nodes were asked, and how many of them answered.
+    /// Returns the number of nodes queried, and the number that responded.
     pub fn answered(&self) -> (usize, usize) {
         let nodes = &self.contents.nodes;
         (nodes.len(), nodes.iter().filter(|node| node.error.is_none()).count())
     }
 
-    /// The archive.
+    /// Builds the compressed archive.
     ///
     /// # Errors
     /// A name is too long for an archive.
@@ -140,21 +140,21 @@ impl Bundle {
     }
 }
 
-/// Writes a file that only its owner may read, whole or not at all. One that is there already is left alone.
+/// Writes a new file that only its owner can read. Never overwrites a file, and leaves no partial one.
 ///
 /// # Errors
-/// As the system says.
+/// The file exists or cannot be written.
 pub fn write_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
     let written = file.write_all(bytes).and_then(|()| file.sync_all());
     if written.is_err() {
-        // What is there of it is of no use. It is ours: nobody had it before.
+        // The partial file is useless, and safe to remove because this call created it.
         drop(fs::remove_file(path));
     }
     written
 }
 
-/// A name that came from elsewhere, as part of a path.
+/// Turns an untrusted name into a safe path component.
 pub fn file_name(name: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
     let name: String = name
@@ -175,13 +175,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_archive_says_what_it_holds_and_what_is_missing() {
+    fn archive_lists_its_files_and_the_missing_ones() {
         let mut bundle = Bundle::new("b".into(), jiff::Timestamp::UNIX_EPOCH);
         bundle.add("one.txt", "hello", false);
         bundle.add("long.txt", &"x".repeat(TEXT_BYTES_MAX + 1), false);
         bundle.add("key.txt", "-----BEGIN PRIVATE KEY-----\nMHcC", true);
-        bundle.missing("two.txt", "nobody knows");
-        bundle.visited(Visited {
+        bundle.missing("two.txt", "unknown error");
+        bundle.visited(QueriedNode {
             node: 1,
             api: "https://a:1".into(),
             error: Some("cannot connect".into()),
@@ -204,12 +204,12 @@ mod tests {
         let contents: serde_json::Value = serde_json::from_str(&found[0].1).unwrap_or_default();
         assert_eq!(contents["files"][1]["truncated"], true);
         assert_eq!(contents["files"][2]["credentialsRemoved"], 1);
-        assert_eq!(contents["missing"][0]["error"], "nobody knows");
+        assert_eq!(contents["missing"][0]["error"], "unknown error");
         assert_eq!(contents["nodes"][0]["error"], "cannot connect");
     }
 
     #[test]
-    fn a_name_from_elsewhere_stays_in_its_folder() {
+    fn untrusted_name_cannot_escape_its_folder() {
         for (name, kept) in [
             ("log.txt", "log.txt"),
             ("../../etc/passwd", "_.._etc_passwd"),

@@ -29,76 +29,76 @@ use clap::Subcommand;
 
 use crate::{app::App, failure::Failure};
 
-/// The nouns.
+/// The top-level commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Data-plane members: register, cordon, drain …
+    /// Manage data-plane peers: register, cordon, drain …
     #[command(subcommand, visible_alias = "peer")]
     Peers(peers::Verb),
-    /// When peers were last heard, and what they said of themselves
+    /// Show each peer's last heartbeat and reported load
     #[command(subcommand)]
     Presence(presence::Verb),
-    /// Sets of keys that are split into shards: create, reshape, delete
+    /// Manage namespaces, the key spaces that are split into shards: create, reshape, delete
     #[command(subcommand, visible_alias = "namespace")]
     Namespaces(namespaces::Verb),
-    /// The parts of a namespace's keys, and their owners: locate, move, pause, diff, simulate, rebalance
+    /// Inspect and manage shards and their owners: locate, move, pause, diff, simulate, rebalance
     #[command(subcommand, visible_alias = "shard")]
     Shards(shards::Verb),
-    /// Long-running work: follow and cancel
+    /// Follow and cancel long-running operations
     #[command(subcommand, visible_alias = "operation")]
     Operations(operations::Verb),
-    /// Requests that wait for a second person: look, approve, reject
+    /// Review, approve and reject requests that need a second person
     #[command(subcommand, visible_alias = "approval")]
     Approvals(approvals::Verb),
-    /// One Raft group in one region each: describe, promote, demote, fail back
+    /// Manage clusters, one Raft group per region: describe, promote, demote, fail back
     #[command(subcommand, visible_alias = "cluster")]
     Clusters(clusters::Verb),
-    /// Replication between clusters: roles, lag, cut tails, seeding
+    /// Inspect replication between clusters: roles, lag, cut tails, seeding
     #[command(subcommand)]
     Replication(replication::Verb),
-    /// Settings of the mesh: limits, retention, policies
+    /// Show and change the mesh's settings: limits, retention, policies
     #[command(subcommand)]
     Config(config::Verb),
-    /// How far back history and audit are kept
+    /// Show and compact the retained history and audit trail
     #[command(subcommand)]
     History(history::Verb),
-    /// Who did what, when and why
+    /// Search, export and verify the audit trail
     #[command(subcommand)]
     Audit(audit::Verb),
-    /// What happens to records, as it happens
+    /// Stream changes to records
     Watch(watch::Args),
-    /// What is wrong with nodes: full disks, damaged states, clocks that are off
+    /// List and disarm node alarms: full disk, corrupt state, clock skew
     #[command(subcommand, visible_alias = "alarm")]
     Alarms(alarms::Verb),
-    /// The nodes of the cluster: invite, add, promote, remove
+    /// Manage the cluster's nodes: invite, add, promote, remove
     #[command(subcommand, visible_alias = "member")]
     Members(members::Verb),
-    /// Which node leads, and handing that over
+    /// Show the leader or transfer leadership
     #[command(subcommand)]
     Leader(leader::Verb),
-    /// How the mesh is: quorum, leader, lag, alarms
+    /// Show the mesh's health: quorum, leader, lag, alarms
     Status,
-    /// Finish an upgrade, once every node runs the newer program
+    /// Finalize an upgrade after every node runs the new release
     #[command(subcommand)]
     Upgrade(upgrade::Verb),
-    /// The whole mesh as a file: save and check
+    /// Save and verify backups of the whole mesh
     #[command(subcommand)]
     Backup(backup::Verb),
-    /// What the caller may do; sessions of browsers
+    /// Check permissions; revoke credentials and browser sessions
     #[command(subcommand)]
     Auth(auth::Verb),
-    /// Look closer at a node: log levels
+    /// Debug a node: change its log level
     #[command(subcommand)]
     Debug(debug::Verb),
-    /// Collect what helps to find out what is wrong
+    /// Collect diagnostics for troubleshooting
     #[command(subcommand)]
     Support(support::Verb),
-    /// Where the command line connects, and as whom
+    /// Show the endpoints and the credential in use
     #[command(subcommand)]
     Context(context::Verb),
-    /// Completions for a shell
+    /// Print a shell completion script
     Completions(completions::Args),
-    /// The version of this program
+    /// Print the version of this program
     Version(version::Args),
 }
 

@@ -18,35 +18,35 @@ pub enum Content {
     Binary,
 }
 
-/// An open destination. What was written is whole once it is finished.
+/// An open destination. The output is complete only after `finish`.
 pub enum Destination {
     File(Part),
-    /// A named pipe, that of `>(gzip > FILE)`, or a device such as `/dev/null`.
+    /// A named pipe, a process substitution such as `>(gzip > FILE)`, or a device such as `/dev/null`.
     Pipe(File),
     Standard,
 }
 
-/// Returns true if output to this path is written as it comes, and not to a new file.
+/// Returns true if output to this path is streamed instead of written to a new file.
 pub fn is_pipe(path: &Path) -> bool {
     is_output(path) || path.metadata().is_ok_and(|found| !found.is_file() && !found.is_dir())
 }
 
 impl Destination {
-    /// Opens `path`. Without `force` a file that is there stays as it is. From then on standard output is for the data alone if
-    /// it is the destination, and what the command says goes to standard error.
+    /// Opens `path`. Overwrites an existing file only with `force`. If the destination is standard output, all further
+    /// messages go to standard error.
     pub async fn open(app: &mut App<'_>, path: &Path, force: bool, content: Content) -> Result<Self, Failure> {
         if !is_pipe(path) {
             return Part::create(path, force).map(Self::File);
         }
         if !is_output(path) {
             let path = path.to_owned();
-            // On a thread of its own, so that Ctrl-C is heard: a named pipe is open once another program reads it.
+            // Opening a named pipe blocks until it has a reader. Use another thread to keep Ctrl-C working.
             let opened = tokio::task::spawn_blocking(move || OpenOptions::new().write(true).open(path));
             return Ok(Self::Pipe(opened.await.map_err(io::Error::other)??));
         }
         if content == Content::Binary && app.streams.out_is_terminal {
             return Err(Failure::usage(
-                "this writes binary data, and standard output is a terminal",
+                "cannot write binary data to a terminal",
                 "name a file, or pipe it into a program: `… - | gzip > FILE`",
             ));
         }
@@ -63,7 +63,7 @@ impl Destination {
         }
     }
 
-    /// Has everything on disk, or taken by the program that reads.
+    /// Syncs the file to disk, or flushes the pipe.
     pub fn finish(self, app: &mut App<'_>) -> Result<(), Failure> {
         match self {
             Self::File(part) => part.finish(),
@@ -72,16 +72,16 @@ impl Destination {
         }
     }
 
-    /// Says what is left of the output if it breaks off. The text goes behind an error.
+    /// Returns a suffix for an error message that describes the partial output.
     pub fn unfinished(&self) -> &'static str {
         match self {
-            Self::File(_) => "; nothing is kept of what had arrived",
-            Self::Pipe(_) | Self::Standard => "; what was written is not whole",
+            Self::File(_) => "; the partial file was removed",
+            Self::Pipe(_) | Self::Standard => "; the output is incomplete",
         }
     }
 }
 
-/// A reader that leaves early ends a listing well. It does not get a whole file, though.
+/// Maps a write error. A closed pipe is fine for a listing, but a failure for a file, which is then incomplete.
 fn broken(error: io::Error) -> Failure {
     match error.kind() {
         ErrorKind::BrokenPipe => Failure::ReaderEnded,

@@ -1,4 +1,4 @@
-//! How a command ends other than well: what is said, where, and with which exit code.
+//! Command failures: their messages, output streams and exit codes.
 
 use std::{
     ffi::OsString,
@@ -14,44 +14,44 @@ use crate::{
     streams::Streams,
 };
 
-/// What to say when the user interrupts: what they leave, and how to come back to it.
+/// The message to print on Ctrl-C, shared with the signal handler.
 pub type DetachNote = Arc<Mutex<Option<Detach>>>;
 
-/// What an interrupt ends, and what it does not.
+/// The message for an interrupted command.
 #[derive(Debug, Clone)]
 pub struct Detach {
-    /// `detached; the operation goes on`
+    /// The work that keeps running: `detached; the operation continues`.
     pub left: &'static str,
-    /// How to go on.
+    /// The hint for resuming.
     pub resume: String,
 }
 
 /// The exit code by which shells report a program that was ended by SIGPIPE.
 const READER_ENDED: u8 = 141;
 
-/// Why a command did not end well.
+/// The reason why a command failed.
 #[derive(Debug)]
 pub enum Failure {
-    /// What the mesh or the SDK answered, or the command found.
+    /// An error from the mesh, the SDK or the command itself.
     Problem(Error),
     /// Output could not be written.
     Output(io::Error),
-    /// The program that reads a file from a pipe has ended before it had all of it.
+    /// The reader of a piped file exited before the end.
     ReaderEnded,
 }
 
 impl Failure {
-    /// A failure that the command itself found; see [`Error::local`].
+    /// Creates a failure that the command itself detected; see [`Error::local`].
     pub fn found(code: &str, detail: impl Into<String>, hint: impl Into<String>) -> Self {
         Self::Problem(Error::local(code, Code::Unknown, detail, hint))
     }
 
-    /// `invalid_argument`
+    /// Creates an `invalid_argument` failure.
     pub fn usage(detail: impl Into<String>, hint: impl Into<String>) -> Self {
         Self::Problem(Error::invalid(detail, hint))
     }
 
-    /// Ctrl-C.
+    /// Creates the failure for Ctrl-C.
     pub fn interrupted(note: &DetachNote) -> Self {
         let note = note.lock().unwrap_or_else(PoisonError::into_inner).clone();
         match note {
@@ -60,11 +60,11 @@ impl Failure {
         }
     }
 
-    /// The exit code; see [`api_client::exit_code`].
+    /// Returns the exit code; see [`api_client::exit_code`].
     pub fn exit_code(&self) -> u8 {
         match self {
             Self::Problem(error) => error.exit_code(),
-            // The reader has seen enough, as with `| head`.
+            // The reader closed the pipe on purpose, as `| head` does.
             Self::Output(error) if error.kind() == ErrorKind::BrokenPipe => 0,
             Self::Output(_) => 3,
             Self::ReaderEnded => READER_ENDED,
@@ -84,7 +84,7 @@ impl From<io::Error> for Failure {
     }
 }
 
-/// Says why on standard error: three lines for people, or the problem document where `json`. Answers the exit code.
+/// Prints the failure to standard error, as text or, if `json`, as a problem document. Returns the exit code.
 pub fn report(streams: &mut Streams, failure: &Failure, json: bool) -> u8 {
     drop(streams.flush());
     match failure {
@@ -94,17 +94,17 @@ pub fn report(streams: &mut Streams, failure: &Failure, json: bool) -> u8 {
             let error = Error::local(
                 "internal",
                 Code::Internal,
-                format!("output cannot be written: {error}"),
+                format!("cannot write output: {error}"),
                 "",
             );
-            say(streams, &error, json);
+            print_error(streams, &error, json);
         }
-        Failure::Problem(error) => say(streams, error, json),
+        Failure::Problem(error) => print_error(streams, error, json),
     }
     failure.exit_code()
 }
 
-fn say(streams: &mut Streams, error: &Error, json: bool) {
+fn print_error(streams: &mut Streams, error: &Error, json: bool) {
     if json {
         streams.note(&output::json::problem(error.problem()));
         return;
@@ -140,7 +140,7 @@ pub fn usage(streams: &mut Streams, error: &clap::Error, json: bool) -> u8 {
     let to_stdout = !error.use_stderr();
     let colour = if to_stdout { streams.colour } else { streams.err_colour };
     let plain = rendered.to_string();
-    // It repeats what was typed, or what a script was made to type.
+    // The message echoes the arguments, which may contain control characters.
     let text = if plain
         .chars()
         .any(|character| character != '\n' && output::is_unsafe(character))
@@ -162,7 +162,7 @@ pub fn usage(streams: &mut Streams, error: &clap::Error, json: bool) -> u8 {
         return written.map_or_else(|error| Failure::Output(error).exit_code(), |()| 0);
     }
     if json {
-        // Everything before the first blank line, on one.
+        // Join the lines before the first blank one.
         let said: Vec<&str> = text
             .lines()
             .map(str::trim)
@@ -170,14 +170,14 @@ pub fn usage(streams: &mut Streams, error: &clap::Error, json: bool) -> u8 {
             .collect();
         let detail = said.join(" ");
         let detail = detail.strip_prefix("error: ").unwrap_or(&detail);
-        say(streams, &Error::invalid(detail, "see `mesh --help`"), true);
+        print_error(streams, &Error::invalid(detail, "see `mesh --help`"), true);
     } else {
         drop(write!(streams.err, "{text}"));
     }
     2
 }
 
-/// Whether the command line asks for JSON, judged before it is known to be well-formed.
+/// Returns true if the command line requests JSON. Works on arguments that may not parse.
 pub fn wants_json(arguments: &[OsString], environment: &Environment) -> bool {
     let is_json = |value: &str| value.eq_ignore_ascii_case("json") || value.eq_ignore_ascii_case("jsonl");
     let mut wanted = environment.get("MESH_OUTPUT").is_some_and(is_json);

@@ -1,4 +1,4 @@
-//! Changes that delete history and audit for good: the confirmation before, and the report after.
+//! Confirms and reports changes that permanently delete history and audit.
 
 use std::future::Future;
 
@@ -27,7 +27,7 @@ pub fn described(loss: &HistoryLoss) -> String {
     format!("{revisions} of history and audit ({first} to {last}{when})")
 }
 
-/// Asks if `preview`, a dry run of the change, says that history goes because of it.
+/// Prompts if `preview`, a dry run of the change, shows that history would be deleted.
 pub async fn confirm(
     app: &mut App<'_>,
     args: &MutationArgs,
@@ -38,18 +38,18 @@ pub async fn confirm(
     }
     let config = match preview.await {
         Ok(answer) => answer.message,
-        // The change is refused for the same reason, which is recorded and reported then.
+        // The real request is rejected for the same reason, and is then audited and reported.
         Err(error) if error.is_remote() && !error.retryable() => return Ok(()),
         Err(error) => return Err(error.into()),
     };
     let Some(loss) = &config.history_loss else {
         return Ok(());
     };
-    let question = format!("{} deletes {} for good. Go on?", kept(&config), described(loss));
+    let question = format!("{} permanently deletes {}. Continue?", kept(&config), described(loss));
     prompt::confirm(app, false, &question).await
 }
 
-/// The settings that say how much history is kept, with their units: a number is easily of another than was thought.
+/// Lists the history retention settings with their units, which exposes a number given in the wrong unit.
 fn kept(config: &Config) -> String {
     let settings = config.items.iter().filter(|setting| setting.value > 0);
     let settings = settings.filter(|setting| setting.name.starts_with("retention.history"));
@@ -62,13 +62,13 @@ fn kept(config: &Config) -> String {
     }
 }
 
-/// Adds the deleted history to an answer for people.
+/// Prints the deleted history in table formats.
 pub fn tell(app: &mut App<'_>, args: &MutationArgs, loss: Option<&HistoryLoss>) -> Result<(), Failure> {
     if let Some(loss) = loss
         && matches!(app.format(), Format::Table | Format::Wide)
     {
         let deletes = if args.dry_run { "would delete" } else { "deletes" };
-        app.line(&format!("it {deletes} {} for good", described(loss)))?;
+        app.line(&format!("it {deletes} {} permanently", described(loss)))?;
     }
     Ok(())
 }

@@ -34,7 +34,7 @@ pub fn pair(text: &str) -> Result<(String, String), String> {
     }
 }
 
-/// Says how to select labels that were set, if their values have signs of a selector in them: `team=web,db` is one value.
+/// Prints how to select each label whose value contains selector syntax: `team=web,db` is one value.
 pub fn tell_selectors(app: &mut App<'_>, labels: &BTreeMap<String, String>) {
     for (key, value) in labels {
         let quoted = quote(value);
@@ -47,7 +47,7 @@ pub fn tell_selectors(app: &mut App<'_>, labels: &BTreeMap<String, String>) {
     }
 }
 
-/// Pairs as a map; the same key twice is a mistake, not a choice.
+/// Collects pairs into a map. Rejects a duplicate key.
 pub fn map(pairs: Vec<(String, String)>, what: &str) -> Result<BTreeMap<String, String>, Failure> {
     let mut map = BTreeMap::new();
     for (key, value) in pairs {
@@ -61,7 +61,7 @@ pub fn map(pairs: Vec<(String, String)>, what: &str) -> Result<BTreeMap<String, 
     Ok(map)
 }
 
-/// Changes as what to set and what to remove.
+/// Splits changes into entries to set and keys to remove.
 pub fn split(changes: Vec<Change>, what: &str) -> Result<(BTreeMap<String, String>, Vec<String>), Failure> {
     let mut set = Vec::new();
     let mut remove = BTreeSet::new();

@@ -1,12 +1,26 @@
 //! The operator's command line: `mesh <noun> <verb>`, one file for each under [`commands`].
 //!
-//! It owns how a person or a script asks and is answered: arguments, confirmation, tables, exit codes. It deliberately
-//! owns no rule of the mesh (the server refuses, this says why) and no way of its own to the mesh (that is the SDK).
+//! This crate handles arguments, confirmation prompts, tables and exit codes. It must not contain the mesh's rules: the
+//! server enforces them, and this crate prints the error. It reaches the mesh only through the SDK.
 //!
-//! Contract: data on stdout; prompts and progress on a stderr terminal only; `-o json` is the RPC's response unchanged;
-//! consent is given on the command line or at a terminal, and never inferred from the environment. Exit codes: 0 ok ·
-//! 1 differs, denied, not found, unhealthy · 2 usage · 3 cannot connect, no leader · 4 authentication or scope ·
-//! 5 conflict · 6 precondition, guardrail, limit · 7 timeout · 130 interrupted · 141 a pipe was closed early.
+//! Contract:
+//!
+//! - Data goes to stdout. Prompts and progress go to stderr, and only if it is a terminal.
+//! - `-o json` prints the RPC's response unchanged.
+//! - Confirmation comes from a flag or a terminal, never from the environment.
+//!
+//! Exit codes:
+//!
+//! - 0: ok
+//! - 1: differs, denied, not found, unhealthy
+//! - 2: usage
+//! - 3: cannot connect, no leader
+//! - 4: authentication or scope
+//! - 5: conflict
+//! - 6: precondition, guardrail, limit
+//! - 7: timeout
+//! - 130: interrupted
+//! - 141: a pipe was closed early
 
 mod app;
 mod args;
@@ -46,13 +60,13 @@ pub use args::Cli;
 pub use failure::Failure;
 pub use streams::Streams;
 
-/// Turns that the tasks of connections are given at the end: one to close, one to send that, and some to spare.
-const LAST_TURNS: usize = 8;
+/// Number of yields to the connection tasks before exit: one to close, one to send the close, and some spare.
+const SHUTDOWN_YIELDS: usize = 8;
 
-/// The exit code of what was interrupted.
+/// The exit code after Ctrl-C.
 const INTERRUPTED: u8 = 130;
 
-/// Runs `mesh` with the process's arguments, variables and streams. Answers the exit code.
+/// Runs `mesh` with the process's arguments, environment and streams. Returns the exit code.
 pub fn main() -> u8 {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
@@ -64,30 +78,30 @@ pub fn main() -> u8 {
     let exit = runtime.block_on(async {
         let mut streams = Streams::process();
         let exit = run(std::env::args_os().collect(), Environment::from_process(), &mut streams).await;
-        // Connections over UDP take their leave with a datagram, or the nodes keep them for a while.
-        for _ in 0..LAST_TURNS {
+        // Let QUIC connections send their close frame. Otherwise the nodes keep them until they time out.
+        for _ in 0..SHUTDOWN_YIELDS {
             tokio::task::yield_now().await;
         }
         exit
     });
-    // A prompt that was interrupted still waits for its line; nobody waits for it.
+    // An interrupted prompt is still blocked on standard input, so do not wait for it.
     runtime.shutdown_background();
     exit
 }
 
-/// Runs `mesh` with these arguments (the program's name first), variables and streams. Answers the exit code.
+/// Runs `mesh` with these arguments (the program's name first), environment and streams. Returns the exit code.
 pub async fn run(arguments: Vec<OsString>, environment: Environment, streams: &mut Streams) -> u8 {
     let json = failure::wants_json(&arguments, &environment);
     let mut words = String::new();
     let parsed = command().try_get_matches_from(arguments).and_then(|matches| {
-        words = words_of(&matches);
+        words = command_name(&matches);
         Cli::from_arg_matches(&matches)
     });
     let cli = match parsed {
         Ok(cli) => cli,
         Err(error) => return failure::usage(streams, &error, json),
     };
-    // An argument `-` has put the content of a file in the place of the keyboard, so no question can be answered there.
+    // If an argument `-` was given, standard input is no longer the terminal and cannot answer a prompt.
     streams.can_ask &= std::io::stdin().is_terminal();
     let collector = match environment.read(traces::ENDPOINT) {
         Ok(collector) => collector,
@@ -102,17 +116,17 @@ pub async fn run(arguments: Vec<OsString>, environment: Environment, streams: &m
         }
     };
     let traceparent = trace.as_ref().map(traces::Trace::traceparent);
-    let exit = answer(cli, environment, streams, traceparent).await;
+    let exit = execute(cli, environment, streams, traceparent).await;
     if let Some(trace) = trace
         && !trace.end(exit).await
         && streams.err_is_terminal
     {
-        streams.note("the trace of this command was not taken by the collector");
+        streams.note("cannot send this command's trace to the collector");
     }
     exit
 }
 
-async fn answer(cli: Cli, environment: Environment, streams: &mut Streams, traceparent: Option<String>) -> u8 {
+async fn execute(cli: Cli, environment: Environment, streams: &mut Streams, traceparent: Option<String>) -> u8 {
     let format = match args::format(&cli.global, &environment) {
         Ok(format) => format,
         Err(error) => return failure::report(streams, &Failure::Problem(error), false),
@@ -126,7 +140,8 @@ async fn answer(cli: Cli, environment: Environment, streams: &mut Streams, trace
     let detach = app.detach_note();
     let reader_gone = app.reader_gone();
     let result = tokio::select! {
-        // First, so that Ctrl-C is heard before the command asks or sends anything: unheard it just kills.
+        // Poll Ctrl-C first to install its handler before the command prompts or sends anything. Without it, SIGINT
+        // kills the process.
         biased;
         _ = tokio::signal::ctrl_c() => Err(Failure::interrupted(&detach)),
         result = commands::run(&mut app, cli.command) => result,
@@ -137,7 +152,7 @@ async fn answer(cli: Cli, environment: Environment, streams: &mut Streams, trace
         other => other,
     };
     let result = match result {
-        // A dry run that was refused says why check by check, and then as any refusal.
+        // A rejected dry run prints its checks first, and then the usual error.
         Err(Failure::Problem(error)) => preview::refused(&mut app, &error).and(Err(Failure::Problem(error))),
         other => other,
     };
@@ -158,7 +173,7 @@ async fn answer(cli: Cli, environment: Environment, streams: &mut Streams, trace
         Ok(()) => 0,
         Err(failure) => {
             if failure.exit_code() == INTERRUPTED && streams.err_is_terminal {
-                // The terminal shows `^C` where the cursor was; what follows begins a line of its own.
+                // The terminal has echoed `^C`, so start a new line.
                 streams.note("");
             }
             failure::report(streams, &failure, json)
@@ -166,8 +181,8 @@ async fn answer(cli: Cli, environment: Environment, streams: &mut Streams, trace
     }
 }
 
-/// The command without what it is given: `mesh peers drain`.
-fn words_of(matches: &clap::ArgMatches) -> String {
+/// Returns the command's name without its arguments: `mesh peers drain`.
+fn command_name(matches: &clap::ArgMatches) -> String {
     let (mut words, mut at) = (String::from("mesh"), matches.subcommand());
     while let Some((word, inner)) = at {
         words.push(' ');
@@ -177,12 +192,13 @@ fn words_of(matches: &clap::ArgMatches) -> String {
     words
 }
 
-/// The command tree, for help, completions and tests.
+/// Returns the command tree, for help, completions and tests.
 pub fn command() -> clap::Command {
     numbers(Cli::command())
 }
 
-/// Has options take numbers below 0 for values: what they may be each says itself, and better than "unexpected argument".
+/// Lets options take negative numbers, so that their own parsers report the valid range instead of "unexpected
+/// argument".
 fn numbers(command: clap::Command) -> clap::Command {
     command
         .mut_args(|argument| {

@@ -22,36 +22,36 @@ use crate::{
     },
 };
 
-/// The largest page that the server gives.
+/// The server's maximum page size.
 pub const PAGE_MAX: u32 = 1_000;
 
 /// Paging flags.
 #[derive(Debug, Clone, Args)]
 pub struct Page {
-    /// At most this many items [default: all; with -o json and yaml one page of 1000]
+    /// Maximum number of items [default: all; with -o json and yaml, one page of 1000]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub limit: Option<u32>,
-    /// Continue behind an earlier page: its nextCursor
+    /// Continue from the nextCursor of an earlier page
     #[arg(long, value_name = "CURSOR", default_value = "", hide_default_value = true)]
     pub cursor: String,
 }
 
 impl Page {
-    /// Refuses flags of a page beside `--watch`, which shows all there is.
+    /// Rejects paging flags, which cannot be combined with `--watch`.
     pub fn unwatched(&self) -> Result<(), Failure> {
         if self.limit.is_none() && self.cursor.is_empty() {
             return Ok(());
         }
         Err(Failure::usage(
-            "--limit and --cursor have no meaning with --watch",
-            "leave them out: a watch begins with all there is; `--for` ends it",
+            "--limit and --cursor cannot be combined with --watch",
+            "omit them: a watch starts with all records; use `--for` to end it",
         ))
     }
 }
 
 /// The response of a list RPC.
 pub trait Listing: Message + Name {
-    /// What is listed.
+    /// The type of the listed items.
     type Item: Show;
     /// The items of this page.
     fn items(&self) -> &[Self::Item];
@@ -90,12 +90,12 @@ listing!(
     ListPresenceResponse: Presence
 );
 
-/// Cursors that were followed. A node that gives one of them again would be asked for ever.
+/// The cursors followed so far. Detects a repeated cursor, which would cause an endless loop.
 #[derive(Debug, Default)]
 pub struct Followed(BTreeSet<String>);
 
 impl Followed {
-    /// The cursor of the next page; none after the last.
+    /// Returns the cursor of the next page, or `None` after the last page.
     pub fn next<L: Listing>(&mut self, page: &L) -> Result<Option<String>, Failure> {
         let cursor = page.next_cursor();
         if cursor.is_empty() {
@@ -104,15 +104,15 @@ impl Followed {
         if !self.0.insert(cursor.to_owned()) {
             return Err(Failure::found(
                 "internal",
-                "the listing does not go on: a page leads back to one before it",
-                "ask another node with --endpoints",
+                "cannot continue the listing: the node repeated a cursor",
+                "try another node with --endpoints",
             ));
         }
         Ok(Some(cursor.to_owned()))
     }
 }
 
-/// Every page of a list, from its beginning, with `fetch(limit, cursor)`.
+/// Fetches every page with `fetch(limit, cursor)` and passes it to `each`.
 pub async fn pages<L, F>(fetch: impl Fn(u32, String) -> F, mut each: impl FnMut(L)) -> Result<(), Failure>
 where
     L: Listing,
@@ -145,11 +145,11 @@ pub enum Coverage {
     Empty,
     /// The list was shown to its end.
     Complete,
-    /// A limit ended the output, and a note said so.
+    /// A limit truncated the output, and a note was printed.
     Truncated,
 }
 
-/// Notes that a list was cut, if it has a next page.
+/// Notes that a list was truncated, if it has a next page.
 fn conclude(app: &mut App<'_>, shown: usize, next_cursor: &str) -> Result<Coverage, Failure> {
     if next_cursor.is_empty() {
         return Ok(if shown == 0 {
@@ -200,7 +200,7 @@ where
     loop {
         let response = fetch(left.min(PAGE_MAX), cursor.clone()).await?.message;
         let items = response.items();
-        // A page may be empty and still not be the last: the server looks at a bounded number of records for each.
+        // An empty page is not necessarily the last: the server scans a bounded number of records per page.
         if response.next_cursor().is_empty() || !items.is_empty() {
             write_page(app, items, extra, &mut columns)?;
         }
@@ -210,12 +210,12 @@ where
         if cursor.is_empty() || left == 0 {
             return conclude(app, shown, &cursor);
         }
-        // What is there already can be read meanwhile, and a closed pipe ends the listing.
+        // Flush each page, so that it can be read at once and a closed pipe ends the listing.
         app.streams.flush()?;
     }
 }
 
-/// What was written of a table so far.
+/// The state of a table that is written page by page.
 #[derive(Debug, Default)]
 struct Columns {
     pages: table::Pages,
@@ -227,7 +227,7 @@ pub fn write<T: Show>(app: &mut App<'_>, items: &[T]) -> Result<(), Failure> {
     write_page(app, items, &[], &mut Columns::default())
 }
 
-/// Writes the next items of a list. The header of the first page stands for all, and columns only ever get wider.
+/// Writes the next page of a list. The header is printed with the first page, and columns never shrink.
 fn write_page<T: Show>(
     app: &mut App<'_>,
     items: &[T],

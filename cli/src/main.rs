@@ -1,4 +1,4 @@
-//! `mesh`: the operator's command line. Everything is in the library, so that tests can run it in process.
+//! `mesh`: the operator's command line. All code is in the library, so that tests can run it in process.
 
 use std::process::ExitCode;
 

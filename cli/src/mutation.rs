@@ -1,4 +1,4 @@
-//! What every mutation takes, and how its answer is shown.
+//! Flags and output that all mutations share.
 
 use std::{fmt, future::Future};
 
@@ -22,25 +22,25 @@ use crate::{
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Change")]
 pub struct MutationArgs {
-    /// Show what would happen and every check, change nothing
+    /// Show the effects and run all checks, but change nothing
     #[arg(long)]
     pub dry_run: bool,
-    /// Why, for the audit trail
+    /// Reason, recorded in the audit trail
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true, value_parser = crate::values::words)]
     pub reason: String,
-    /// Change ticket, for the audit trail
+    /// Change ticket, recorded in the audit trail
     #[arg(long, value_name = "ID", default_value = "", hide_default_value = true, value_parser = crate::values::words)]
     pub ticket: String,
-    /// Only if the record's ETag is still this
+    /// Apply only if the record still has this ETag
     #[arg(long, value_name = "ETAG", default_value = "", hide_default_value = true)]
     pub if_match: String,
-    /// Only if the mesh is still at this revision, as a dry run named it
+    /// Apply only if the mesh is still at this revision, such as the one a dry run printed
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub if_revision: Option<u64>,
-    /// Makes repeating this command safe [default: a fresh ULID]
+    /// Makes this command safe to repeat [default: a fresh ULID]
     #[arg(long, value_name = "KEY", default_value = "", hide_default_value = true)]
     pub idempotency_key: String,
-    /// Do not ask
+    /// Skip the confirmation prompt
     #[arg(short, long)]
     pub yes: bool,
 }
@@ -75,11 +75,11 @@ impl fmt::Display for Effect<'_> {
 
 /// A record that commands change.
 pub trait Subject: Show + Sized {
-    /// What it is, in one word, where it is: "active".
+    /// Returns the record's status as one word, such as "active". Empty if it has none.
     fn standing(&self) -> String;
     fn version(&self) -> u64;
     fn changed_revision(&self) -> u64;
-    /// What differs between two states of it.
+    /// Returns the differences between two states of the record.
     fn differences(before: Option<&Self>, after: Option<&Self>) -> Result<Vec<Difference>, Failure> {
         diff::between(before, after)
     }
@@ -97,7 +97,7 @@ impl Subject for Peer {
     }
 }
 
-/// Carries out a mutation of a peer and shows the answer.
+/// Runs a mutation of a peer and prints the response.
 pub async fn peer<F>(
     app: &mut App<'_>,
     client: &Client,
@@ -113,8 +113,7 @@ where
     record(app, args, done, now, call).await
 }
 
-/// Carries out a mutation of a record and shows the answer. `now` reads the record as it is, for the difference that a
-/// dry run shows.
+/// Runs a mutation of a record and prints the response. `now` reads the current record, for the diff of a dry run.
 pub async fn record<T, N, F>(
     app: &mut App<'_>,
     args: &MutationArgs,
@@ -156,7 +155,7 @@ where
     Ok(answer)
 }
 
-/// What comes after what a dry run would change: the checks, who has to agree, and how to commit it.
+/// Prints the end of a dry run: the checks, the required approvers, and how to commit it.
 pub fn after_preview(app: &mut App<'_>, meta: &Meta) -> Result<(), Failure> {
     preview::checks(app, meta)?;
     if let Some(who) = &meta.approval_needed {
@@ -173,7 +172,8 @@ pub fn after_preview(app: &mut App<'_>, meta: &Meta) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The record before, and the dry run's answer at the same revision; where writes go on meanwhile, the nearest to it.
+/// Returns the current record and the dry run's response, at the same revision. Concurrent writes may make the
+/// revisions differ.
 async fn before_and_after<T, N, F>(now: impl Fn() -> N, call: impl Fn() -> F) -> Result<(Option<T>, Answer<T>), Failure>
 where
     N: Future<Output = api_client::Result<Answer<T>>>,
@@ -195,16 +195,16 @@ where
     }
 }
 
-/// Shows what was done to a record.
+/// Prints the result of a mutation.
 pub fn show<T: Subject>(app: &mut App<'_>, answer: &Answer<T>, done: Effect<'_>) -> Result<(), Failure> {
     let record = &answer.message;
     match app.format() {
         Format::Table => {
-            let line = format!("{} {}", clean(&record.name()), said(record, &answer.meta, done));
+            let line = format!("{} {}", clean(&record.name()), describe_result(record, &answer.meta, done));
             Ok(app.line(&line)?)
         }
         Format::Wide => {
-            let line = format!("{} {}", clean(&record.name()), said(record, &answer.meta, done));
+            let line = format!("{} {}", clean(&record.name()), describe_result(record, &answer.meta, done));
             app.line(&line)?;
             listing::one(app, record)
         }
@@ -212,12 +212,12 @@ pub fn show<T: Subject>(app: &mut App<'_>, answer: &Answer<T>, done: Effect<'_>)
     }
 }
 
-/// "cordoned (version 3, revision 41)"; says so where nothing changed or an earlier attempt did it.
-fn said<T: Subject>(record: &T, meta: &Meta, done: Effect<'_>) -> String {
+/// Describes the result: "cordoned (version 3, revision 41)". Notes if nothing changed or the response was replayed.
+fn describe_result<T: Subject>(record: &T, meta: &Meta, done: Effect<'_>) -> String {
     let (version, changed) = (record.version(), record.changed_revision());
     let removed = matches!(done, Effect::Removed(_));
     if meta.replayed {
-        return format!("{done} (version {version}; an earlier attempt with this key had done it)");
+        return format!("{done} (version {version}; already applied by an earlier attempt with this key)");
     }
     match meta.revision {
         Some(revision) if revision > changed && !removed => {
@@ -235,7 +235,7 @@ fn said<T: Subject>(record: &T, meta: &Meta, done: Effect<'_>) -> String {
     }
 }
 
-/// Shows an operation that a mutation answered with.
+/// Prints an operation that a mutation returned.
 pub fn show_operation(app: &mut App<'_>, operation: &Operation, dry_run: bool) -> Result<(), Failure> {
     if app.format() != Format::Table {
         return listing::one(app, operation);
@@ -255,7 +255,7 @@ pub fn show_operation(app: &mut App<'_>, operation: &Operation, dry_run: bool) -
     Ok(app.line(&line)?)
 }
 
-/// The peer as it is now, shown as the final word of a command that waited.
+/// Prints the peer's current state, at the end of a command that waited.
 pub async fn show_now(app: &mut App<'_>, client: &Client, id: &str) -> Result<(), Failure> {
     let answer = match client.get_peer(GetPeerRequest { id: id.to_owned() }).await {
         Ok(answer) => answer,

@@ -1,4 +1,4 @@
-//! Asking nodes one by one, each for itself.
+//! Queries individual nodes, without forwarding or failover.
 
 use std::time::Duration;
 
@@ -8,10 +8,10 @@ use tokio::task::JoinSet;
 
 use crate::{failure::Failure, output::clean};
 
-/// What one node answered, or why it did not.
-pub type Answered<T> = (Node, Result<T, Error>);
+/// A node and its response or error.
+pub type NodeResult<T> = (Node, Result<T, Error>);
 
-/// The members, as whichever node answers knows them; needs no quorum.
+/// Returns the members as the contacted node knows them. Needs no quorum.
 pub async fn members(client: &Client) -> Result<Vec<Node>, Failure> {
     let options = CallOptions {
         consistency: Some(Consistency::Local),
@@ -23,7 +23,7 @@ pub async fn members(client: &Client) -> Result<Vec<Node>, Failure> {
     Ok(answer.message.items)
 }
 
-/// The member with this id.
+/// Returns the member with this id.
 pub async fn member(client: &Client, id: u64) -> Result<Node, Failure> {
     let members = members(client).await?;
     let ids: Vec<String> = members.iter().map(|node| node.id.to_string()).collect();
@@ -36,10 +36,10 @@ pub async fn member(client: &Client, id: u64) -> Result<Node, Failure> {
     })
 }
 
-/// Asks one node, and no other, for what it knows itself.
+/// Reads the local state of exactly this node.
 ///
 /// # Errors
-/// As the node answers; `unavailable` where it does not, or names no address to ask at.
+/// The node's error; `unavailable` if it does not respond; `invalid_argument` if its address is invalid.
 pub async fn ask<M: Method>(
     client: &Client,
     node: &Node,
@@ -49,7 +49,7 @@ pub async fn ask<M: Method>(
     let endpoint: Endpoint = node.api.parse().map_err(|_| {
         Error::invalid(
             format!(
-                "node {} is known at `{}`, which is no address",
+                "node {} has the invalid address `{}`",
                 node.id,
                 clean(&node.api)
             ),
@@ -68,13 +68,13 @@ pub async fn ask<M: Method>(
     client.call::<M>(request, options).await.map(|answer| answer.message)
 }
 
-/// Asks all of these at once. Answers in their order.
+/// Queries all `nodes` concurrently. Returns the results in the same order.
 pub async fn ask_all<M>(
     client: &Client,
     nodes: Vec<Node>,
     request: M::Request,
     within: Duration,
-) -> Vec<Answered<M::Response>>
+) -> Vec<NodeResult<M::Response>>
 where
     M: Method + 'static,
 {

@@ -1,4 +1,4 @@
-//! How answers are shown: formats, and how each kind of record looks in them.
+//! Output formats, and the layout of each kind of record.
 
 pub mod alarms;
 pub mod approvals;
@@ -32,25 +32,25 @@ use std::{borrow::Cow, collections::BTreeMap};
 use api_client::selector::quote;
 use jiff::Timestamp;
 
-/// How answers are written.
+/// The output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Format {
-    /// Columns for people
+    /// Aligned columns
     Table,
     /// More columns, full times
     Wide,
     /// The RPC's response, unchanged
     Json,
-    /// The same as YAML
+    /// The RPC's response as YAML
     Yaml,
-    /// One JSON document per line and item
+    /// One JSON document per item, one per line
     Jsonl,
     /// Only the names: peer/p1
     Name,
 }
 
 impl Format {
-    /// The word on the command line.
+    /// Returns the format's name on the command line.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Table => "table",
@@ -67,20 +67,20 @@ impl Format {
         matches!(self, Self::Table | Self::Wide)
     }
 
-    /// True where a program reads, so that errors are JSON too.
+    /// Returns true for the JSON formats, in which errors are JSON too.
     pub fn is_machine(self) -> bool {
         matches!(self, Self::Json | Self::Jsonl)
     }
 }
 
-/// How values are to look in tables.
+/// Display options for tables.
 #[derive(Debug, Clone, Copy)]
 pub struct Look {
-    /// Everything, full times.
+    /// Show all columns and full timestamps.
     pub wide: bool,
-    /// With colour.
+    /// Use colour.
     pub colour: bool,
-    /// What "now" is in relative times.
+    /// The reference for relative times.
     pub now: Timestamp,
     /// The width that tables must fit. Pipes and `-o wide` have none.
     pub width: Option<usize>,
@@ -88,18 +88,18 @@ pub struct Look {
 
 /// A record that can be shown.
 pub trait Show: prost::Message + prost::Name {
-    /// `peer/p1`
+    /// Returns the qualified name, such as `peer/p1`.
     fn name(&self) -> String;
-    /// The columns of a table.
+    /// Returns the column names.
     fn header(wide: bool) -> Vec<&'static str>;
-    /// One row, a cell for each column.
+    /// Returns the table row, with one cell per column.
     fn row(&self, look: Look) -> Vec<table::Text>;
-    /// All there is to say, line by line. Lines without a value are left out unless `wide`.
+    /// Returns all fields as labelled lines. Empty ones are hidden unless the format is `wide`.
     fn details(&self, look: Look) -> Vec<(&'static str, table::Text)>;
 }
 
-/// True for characters that a terminal acts on instead of showing them: control characters, which could move the
-/// cursor or recolour, and those that turn the direction of text, which could make it read as something else.
+/// Returns true for characters that a terminal interprets. Control characters can move the cursor or change colours,
+/// and bidirectional overrides can disguise text.
 pub fn is_unsafe(character: char) -> bool {
     character.is_control()
         || matches!(
@@ -108,7 +108,7 @@ pub fn is_unsafe(character: char) -> bool {
         )
 }
 
-/// Text of the mesh as it may be shown on a terminal: what [`is_unsafe`] is written as escapes.
+/// Makes text safe for a terminal by escaping every character that [`is_unsafe`].
 pub fn clean(text: &str) -> Cow<'_, str> {
     if !text.chars().any(is_unsafe) {
         return Cow::Borrowed(text);
@@ -124,13 +124,13 @@ pub fn clean(text: &str) -> Cow<'_, str> {
     Cow::Owned(out)
 }
 
-/// A map as `k=v,k=v`: labels as they can be put into a selector.
+/// Formats a map as `k=v,k=v`, quoted so that it is a valid selector.
 pub fn pairs(map: &BTreeMap<String, String>) -> String {
     let pairs = map.iter().map(|(key, value)| format!("{key}={}", quote(value)));
     pairs.collect::<Vec<_>>().join(",")
 }
 
-/// Texts as one, in quotes where a comma is part of them.
+/// Joins texts, and quotes those that contain a comma.
 pub fn list(texts: &[String], separator: &str) -> String {
     let texts = texts.iter().map(|text| match text.contains(',') {
         true => quote(text),
@@ -139,17 +139,17 @@ pub fn list(texts: &[String], separator: &str) -> String {
     texts.collect::<Vec<_>>().join(separator)
 }
 
-/// A word of a command line, as a shell takes it whatever is in it.
+/// Quotes a text as one shell word.
 pub fn shell_word(text: &str) -> String {
     format!("'{}'", clean(text).replace('\'', "'\\''"))
 }
 
-/// Tenths of a percent as the mesh writes them: `12.5 %`.
+/// Formats tenths of a percent as the mesh does: `12.5 %`.
 pub fn percent(permille: u32) -> String {
     format!("{}.{} %", permille / 10, permille % 10)
 }
 
-/// `1 shard`, `2 shards`
+/// Formats a count with its noun: `1 shard`, `2 shards`.
 pub fn count(number: u64, one: &str) -> String {
     match number {
         1 => format!("1 {one}"),
@@ -157,7 +157,7 @@ pub fn count(number: u64, one: &str) -> String {
     }
 }
 
-/// The words of an enum as tables print them: lower case, and `-` for what a newer server may mean.
+/// Formats an enum value for tables, in lower case. An unknown value from a newer server becomes `-`.
 pub fn word(name: &str) -> String {
     if name.ends_with("_UNSPECIFIED") {
         "-".to_owned()
@@ -171,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn joined_texts_can_be_told_apart() {
+    fn joined_values_are_quoted() {
         let labels = [("team", "web,db"), ("gpu", ""), ("zone", "a")];
         let labels = labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
         assert_eq!(pairs(&labels), "gpu=,team=\"web,db\",zone=a");
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_terminal_would_act_on_is_escaped() {
+    fn control_and_bidi_characters_are_escaped() {
         for (text, shown) in [
             ("plain, grün, 日本", "plain, grün, 日本"),
             ("a\tb\nc\u{1b}[2J", "a\\tb\\nc\\u{1b}[2J"),

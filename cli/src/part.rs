@@ -1,4 +1,4 @@
-//! Files that are written piece by piece: under another name until they are whole.
+//! Output files that are written under a temporary name and renamed when complete.
 
 use std::{
     ffi::OsString,
@@ -10,10 +10,10 @@ use std::{
 
 use crate::failure::Failure;
 
-/// For its owner alone: it holds records and the audit trail.
+/// Owner-only access, because the file holds records and the audit trail.
 const MODE: u32 = 0o600;
 
-/// A file that is not whole yet. Removed unless it is finished, also where the command is interrupted.
+/// An incomplete file. It is removed on drop unless it was finished, also after Ctrl-C.
 pub struct Part {
     file: File,
     path: PathBuf,
@@ -22,7 +22,7 @@ pub struct Part {
 }
 
 impl Part {
-    /// Begins `goal` as `goal.part`. Without `force` a file that is there stays as it is.
+    /// Creates `goal.part`. Fails if `goal` exists, unless `force` is set.
     pub fn create(goal: &Path, force: bool) -> Result<Self, Failure> {
         if goal.file_name().is_none() || goal.is_dir() {
             return Err(Failure::usage(
@@ -33,7 +33,7 @@ impl Part {
         if !force && goal.symlink_metadata().is_ok() {
             return Err(Failure::found(
                 "already_exists",
-                format!("{} is there already", goal.display()),
+                format!("{} already exists", goal.display()),
                 "name another file, or replace it with --force",
             ));
         }
@@ -46,7 +46,7 @@ impl Part {
             .truncate(false)
             .mode(MODE)
             .open(&path);
-        let file = opened.map_err(|error| cannot(&path, "be written", &error))?;
+        let file = opened.map_err(|error| cannot(&path, "write", &error))?;
         match file.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
@@ -56,12 +56,12 @@ impl Part {
                     "wait for it, or name another file",
                 ));
             }
-            Err(TryLockError::Error(error)) => return Err(cannot(&path, "be locked", &error)),
+            Err(TryLockError::Error(error)) => return Err(cannot(&path, "lock", &error)),
         }
-        // What an earlier one left, that was killed.
+        // Discard anything that a killed process left behind.
         file.set_len(0)
             .and_then(|()| file.set_permissions(Permissions::from_mode(MODE)))
-            .map_err(|error| cannot(&path, "be written", &error))?;
+            .map_err(|error| cannot(&path, "write", &error))?;
         Ok(Self {
             file,
             path,
@@ -70,19 +70,19 @@ impl Part {
         })
     }
 
-    /// Adds to it.
+    /// Appends to the file.
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), Failure> {
         self.file
             .write_all(bytes)
-            .map_err(|error| cannot(&self.path, "be written", &error))
+            .map_err(|error| cannot(&self.path, "write", &error))
     }
 
-    /// Gives it its name, once all of it is on disk.
+    /// Syncs the file and renames it to its final name.
     pub fn finish(mut self) -> Result<(), Failure> {
         self.file
             .sync_all()
-            .map_err(|error| cannot(&self.path, "be synced", &error))?;
-        std::fs::rename(&self.path, &self.goal).map_err(|error| cannot(&self.goal, "be written", &error))?;
+            .map_err(|error| cannot(&self.path, "sync", &error))?;
+        std::fs::rename(&self.path, &self.goal).map_err(|error| cannot(&self.goal, "write", &error))?;
         self.finished = true;
         let parent = match self.goal.parent() {
             Some(parent) if parent != Path::new("") => parent,
@@ -90,14 +90,14 @@ impl Part {
         };
         File::open(parent)
             .and_then(|directory| directory.sync_all())
-            .map_err(|error| cannot(parent, "be synced", &error))
+            .map_err(|error| cannot(parent, "sync", &error))
     }
 }
 
 impl Drop for Part {
     fn drop(&mut self) {
         if !self.finished {
-            // Nothing more can be done about it; the next one takes its place.
+            // Ignore errors: the next attempt overwrites the file.
             drop(std::fs::remove_file(&self.path));
         }
     }
@@ -105,7 +105,7 @@ impl Drop for Part {
 
 fn cannot(path: &Path, what: &str, error: &io::Error) -> Failure {
     Failure::usage(
-        format!("{} cannot {what}: {error}", path.display()),
-        "name a file on a disk with room, in a directory that you can write to",
+        format!("cannot {what} {}: {error}", path.display()),
+        "name a file on a disk with free space, in a directory that you can write to",
     )
 }

@@ -1,4 +1,4 @@
-//! All peers, as far as something else is shown by them.
+//! Peer data that supplements other output: weights and silence.
 
 use std::collections::BTreeSet;
 
@@ -7,18 +7,17 @@ use proto::v1::{ListPeersRequest, ListPeersResponse};
 
 use crate::{listing, silent::Silence, weights::Weights};
 
-/// What is known of them.
+/// The weights and the silent ones of all peers.
 #[derive(Debug, Default)]
 pub struct Peers {
-    /// What they weigh; all the same where that is not known.
+    /// The peers' weights. They are equal if unknown.
     pub weights: Weights,
-    /// The ids of those that may not be there; none where that is not known.
+    /// The ids of the silent peers, or `None` if unknown.
     pub silent: Option<BTreeSet<String>>,
 }
 
 impl Peers {
-    /// Those of the mesh. They are looked at beside an answer that is there already, so where the mesh does not list them
-    /// nothing is known, and nothing fails.
+    /// Lists the mesh's peers. Returns the default on an error, because this data only supplements another response.
     pub async fn of(client: &Client) -> Self {
         Self::listed(client).await.unwrap_or_default()
     }

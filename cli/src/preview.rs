@@ -1,4 +1,4 @@
-//! What a dry run shows beside the record: every check, and what it takes to commit.
+//! The preview of a dry run: its checks, and the requirements to commit it.
 
 use api_client::{Error, Meta};
 use api_input::milliseconds::respell;
@@ -15,7 +15,7 @@ use crate::{
     output::{Format, clean, json, style},
 };
 
-/// The RPC's response with the member `preview`, as REST answers a dry run.
+/// The RPC's response with the member `preview`, as REST returns it for a dry run.
 #[derive(Serialize)]
 struct Document<'a> {
     #[serde(flatten)]
@@ -23,8 +23,8 @@ struct Document<'a> {
     preview: Json<'a>,
 }
 
-/// Writes the answer of a dry run for programs to read: the response with its preview. False where the format is one for
-/// people, or the server sent no preview.
+/// Writes a dry run's response with its preview, as JSON or YAML. Returns false for other formats, or if there is no
+/// preview.
 pub fn document<M: Message + Name>(app: &mut App<'_>, message: &M, meta: &Meta) -> Result<bool, Failure> {
     let Some(preview) = &meta.preview else {
         return Ok(false);
@@ -32,7 +32,7 @@ pub fn document<M: Message + Name>(app: &mut App<'_>, message: &M, meta: &Meta) 
     let message = dynamic(message).map_err(unshowable)?;
     let is_written = write(app, Some(Json(&message)), preview)?;
     if is_written && preview.truncated {
-        app.note("the preview's changes are cut; the same dry run over REST returns all of them")?;
+        app.note("the preview's changes are truncated; the same dry run over REST returns all of them")?;
     }
     Ok(is_written)
 }
@@ -52,10 +52,10 @@ fn write(app: &mut App<'_>, record: Option<Json<'_>>, preview: &Preview) -> Resu
 }
 
 fn unshowable(error: impl std::fmt::Display) -> Failure {
-    Failure::found("internal", format!("the preview cannot be shown: {error}"), "")
+    Failure::found("internal", format!("cannot show the preview: {error}"), "")
 }
 
-/// Shows the checks of a dry run that would take effect, where the format is one for people.
+/// Prints the checks of a successful dry run, in table formats.
 pub fn checks(app: &mut App<'_>, meta: &Meta) -> Result<(), Failure> {
     match &meta.preview {
         Some(preview) if matches!(app.format(), Format::Table | Format::Wide) => {
@@ -66,7 +66,7 @@ pub fn checks(app: &mut App<'_>, meta: &Meta) -> Result<(), Failure> {
     }
 }
 
-/// Shows the checks of a dry run that was refused, before the refusal itself is said.
+/// Prints the checks of a rejected dry run, before the error.
 pub fn refused(app: &mut App<'_>, error: &Error) -> Result<(), Failure> {
     let Some(preview) = &error.problem().preview else {
         return Ok(());
@@ -79,7 +79,7 @@ pub fn refused(app: &mut App<'_>, error: &Error) -> Result<(), Failure> {
     write(app, None, preview).map(drop)
 }
 
-/// One line for each check, then what else it takes.
+/// Returns one line per check, then the steps and the required confirmation.
 fn table(preview: &Preview, colour: bool) -> String {
     let mut text = String::new();
     if !preview.checks.is_empty() {
@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_check_is_one_line_whatever_is_in_it() {
+    fn each_check_is_one_escaped_line() {
         let check = |verdict: Verdict, measured: &str, detail: &str| Check {
             rule: "the peer\nexists".into(),
             code: "not_found".into(),

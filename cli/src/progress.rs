@@ -1,4 +1,4 @@
-//! How far long work is, for who watches.
+//! Progress indicators for long-running work.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 use crate::{app::App, output::clean};
 
-/// A line of progress on a terminal; nothing elsewhere.
+/// Returns a progress line. It is hidden unless standard error is a terminal.
 pub fn line(app: &App<'_>) -> ProgressBar {
     with_template(app, "{spinner} {msg} ({elapsed})")
 }

@@ -1,10 +1,11 @@
-//! Asking before an act that is hard to take back.
+//! Confirmation prompts for actions that are hard to undo.
 
 use std::io::Write as _;
 
 use crate::{app::App, failure::Failure};
 
-/// Asks `question` unless `yes`. Where nobody can answer, refuses and names the flag: a program does not consent.
+/// Asks `question` unless `yes` is set. Without a terminal it fails and suggests `--yes`, because consent is never
+/// implied.
 pub async fn confirm(app: &mut App<'_>, yes: bool, question: &str) -> Result<(), Failure> {
     if yes {
         return Ok(());
@@ -12,7 +13,7 @@ pub async fn confirm(app: &mut App<'_>, yes: bool, question: &str) -> Result<(),
     if !app.streams.can_ask {
         return Err(Failure::found(
             "confirmation_required",
-            format!("{question} This asks for confirmation, and there is no terminal to ask at"),
+            format!("{question} This needs confirmation, but there is no terminal"),
             "add --yes to confirm, or --dry-run to see what would happen",
         ));
     }
@@ -26,14 +27,14 @@ pub async fn confirm(app: &mut App<'_>, yes: bool, question: &str) -> Result<(),
 pub async fn ask(app: &mut App<'_>, question: &str) -> Result<bool, Failure> {
     write!(app.streams.err, "{question} [y/N] ")?;
     app.streams.err.flush()?;
-    // On a thread of its own, so that Ctrl-C is heard meanwhile.
+    // Read on another thread to keep Ctrl-C working.
     let line = tokio::task::spawn_blocking(|| {
         let mut line = String::new();
         std::io::stdin().read_line(&mut line).map(|_| line)
     });
     let line = line.await.map_err(std::io::Error::other)??;
     if !line.ends_with('\n') {
-        // Ctrl-D: what follows begins a line of its own.
+        // Ctrl-D echoes no newline, so print one.
         writeln!(app.streams.err)?;
     }
     Ok(matches!(line.trim().to_ascii_lowercase().as_str(), "y" | "yes"))

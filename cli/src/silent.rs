@@ -1,25 +1,25 @@
-//! Peers that may not be there.
+//! Finds silent peers, which may be down.
 
 use std::collections::BTreeSet;
 
 use proto::v1::{Peer, peer::Health};
 
-/// Peers by whether they are heard.
+/// Peers grouped by their heartbeat health.
 #[derive(Debug, Default)]
 pub struct Silence {
     silent: BTreeSet<String>,
     never_heard: BTreeSet<String>,
-    /// Whether any was ever heard.
-    speak: bool,
+    /// True if any peer has ever sent a heartbeat.
+    uses_heartbeats: bool,
 }
 
 impl Silence {
-    /// Takes note of one more.
+    /// Records one peer.
     pub fn add(&mut self, peer: &Peer) {
         match peer.health() {
-            Health::Alive => self.speak = true,
+            Health::Alive => self.uses_heartbeats = true,
             Health::Suspect | Health::Dead => {
-                self.speak = true;
+                self.uses_heartbeats = true;
                 self.silent.insert(peer.id.clone());
             }
             Health::Unknown => {
@@ -29,10 +29,10 @@ impl Silence {
         }
     }
 
-    /// The ids of those that are suspect or dead, or were never heard of while others were.
+    /// Returns the peers that are suspect or dead, or that never sent a heartbeat while others did.
     pub fn peers(mut self) -> BTreeSet<String> {
-        // Where no peer speaks at all, they need not: then silence says nothing.
-        if self.speak {
+        // If no peer sends heartbeats, the mesh does not use them and silence is normal.
+        if self.uses_heartbeats {
             self.silent.append(&mut self.never_heard);
         }
         self.silent

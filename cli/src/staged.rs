@@ -1,4 +1,4 @@
-//! A change that waits for a second person: it was taken, so the command went well, and nothing has been changed yet.
+//! Output for a change that waits for approval. The command succeeds, although nothing has changed yet.
 
 use api_client::Error;
 
@@ -9,7 +9,7 @@ use crate::{
     output::{Format, Show as _, clean, time::rfc3339},
 };
 
-/// Shows what the change waits as, and who can approve it.
+/// Prints the approval request and who can approve it.
 pub fn show(app: &mut App<'_>, error: &Error) -> Result<(), Failure> {
     let Some(approval) = error.approval() else {
         return Ok(());
@@ -18,7 +18,7 @@ pub fn show(app: &mut App<'_>, error: &Error) -> Result<(), Failure> {
         return listing::one(app, approval);
     }
     let earlier = if error.replayed() {
-        " (asked by an earlier attempt with this key)"
+        " (requested by an earlier attempt with this key)"
     } else {
         ""
     };

@@ -1,4 +1,4 @@
-//! Where output goes, and what is known of the terminal behind it.
+//! The output streams and their terminal properties.
 
 use std::{
     io::{self, IsTerminal as _, Write},
@@ -8,13 +8,13 @@ use std::{
 use jiff::Timestamp;
 use tokio::{io::Interest, net::unix::pipe};
 
-/// Standard output and error, and what is known of them. Taken as a value, so that tests can look.
+/// Standard output, standard error and their terminal properties. Tests pass in their own.
 pub struct Streams {
     /// Data.
     pub out: Box<dyn Write + Send>,
     /// Prompts, progress, notes and errors.
     pub err: Box<dyn Write + Send>,
-    /// True where a person can answer: standard input and standard error are terminals.
+    /// True if prompts are possible: standard input and standard error are terminals.
     pub can_ask: bool,
     /// True if standard output is a terminal.
     pub out_is_terminal: bool,
@@ -22,15 +22,15 @@ pub struct Streams {
     pub out_is_process: bool,
     /// Width of the terminal behind standard output, if there is one.
     pub terminal_width: Option<usize>,
-    /// True once standard output takes a file's content: all else goes to standard error.
+    /// True once standard output carries a file's content. All other output then goes to standard error.
     pub out_is_data: bool,
-    /// True where standard error is a terminal, so that progress may be shown.
+    /// True if standard error is a terminal, so that progress may be shown.
     pub err_is_terminal: bool,
-    /// True where data may be coloured.
+    /// True if data may be coloured.
     pub colour: bool,
-    /// True where errors may be coloured.
+    /// True if errors may be coloured.
     pub err_colour: bool,
-    /// What "now" is in relative times.
+    /// The reference for relative times.
     pub now: Timestamp,
 }
 
@@ -58,7 +58,8 @@ pub async fn stdout_closed() -> io::Result<()> {
 }
 
 impl Streams {
-    /// The process's own. Colour only on a terminal, and never where `NO_COLOR` is set or `TERM` is `dumb`.
+    /// Returns the process's streams. Colour is used only on a terminal, and never if `NO_COLOR` is set or `TERM` is
+    /// `dumb`.
     pub fn process() -> Self {
         let (stdin, stdout, stderr) = (
             io::stdin().is_terminal(),
@@ -82,7 +83,7 @@ impl Streams {
         }
     }
 
-    /// Streams into memory or elsewhere, without a terminal.
+    /// Returns streams that are not terminals, such as memory buffers.
     pub fn plain(out: Box<dyn Write + Send>, err: Box<dyn Write + Send>, now: Timestamp) -> Self {
         Self {
             out,
@@ -99,7 +100,7 @@ impl Streams {
         }
     }
 
-    /// The stream for a command's answer.
+    /// Returns the stream for a command's result.
     pub fn answers(&mut self) -> &mut (dyn Write + Send) {
         match self.out_is_data {
             true => &mut *self.err,
@@ -107,12 +108,12 @@ impl Streams {
         }
     }
 
-    /// Writes what is buffered.
+    /// Flushes standard output.
     pub fn flush(&mut self) -> io::Result<()> {
         self.out.flush()
     }
 
-    /// A line for people beside the data; errors of standard error are nobody's to hear.
+    /// Writes a line to standard error. Write errors are ignored, because there is nowhere to report them.
     pub fn note(&mut self, text: &str) {
         drop(writeln!(self.err, "{text}"));
     }

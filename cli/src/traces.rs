@@ -1,5 +1,5 @@
-//! `MESH_OTLP_ENDPOINT`: a command as the root of a trace that goes on through the nodes, sent to an OpenTelemetry collector
-//! over OTLP. Without the variable nothing is made and nothing is sent.
+//! Traces a command if `MESH_OTLP_ENDPOINT` is set. The command is the root span of a trace that continues through the
+//! nodes. The span is sent to an OpenTelemetry collector over OTLP.
 
 use std::time::{Duration, SystemTime};
 
@@ -13,9 +13,9 @@ use opentelemetry_sdk::{
     trace::{BatchSpanProcessor, SdkTracerProvider, Span},
 };
 
-/// The collector, such as `http://127.0.0.1:4317`.
+/// The variable that names the collector, such as `http://127.0.0.1:4317`.
 pub const ENDPOINT: &str = "MESH_OTLP_ENDPOINT";
-/// How long a command waits for its span to be taken once it is done.
+/// Timeout for exporting the span after the command ends.
 const SEND_WITHIN: Duration = Duration::from_secs(2);
 
 /// The trace of one command.
@@ -25,7 +25,7 @@ pub struct Trace {
 }
 
 impl Trace {
-    /// Begins one for a command such as `mesh peers drain`. To be called within the runtime.
+    /// Starts the trace of a command such as `mesh peers drain`. Must be called within the runtime.
     ///
     /// # Errors
     /// The address cannot be used.
@@ -50,13 +50,14 @@ impl Trace {
         Ok(Self { provider, span })
     }
 
-    /// What requests carry of it: the header `traceparent` of W3C Trace Context.
+    /// Returns the W3C Trace Context header `traceparent` for requests.
     pub fn traceparent(&self) -> String {
         let of: &SpanContext = self.span.span_context();
         format!("00-{}-{}-{:02x}", of.trace_id(), of.span_id(), of.trace_flags().to_u8())
     }
 
-    /// Ends it with the command's exit code, and sends it from a thread that may wait. False where it was not taken.
+    /// Ends the span with the command's exit code and exports it on a blocking thread. Returns false if the export
+    /// failed.
     pub async fn end(mut self, exit: u8) -> bool {
         self.span.set_attribute(KeyValue::new("exit_code", i64::from(exit)));
         if exit != 0 {

@@ -1,4 +1,4 @@
-//! Values on the command line that several commands take.
+//! Parsers for values that several commands take.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -30,7 +30,7 @@ pub fn duration(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Parses a moment: a time such as `2026-01-31T12:00:00Z`, or how long ago, such as `2h`.
+/// Parses a point in time: absolute, such as `2026-01-31T12:00:00Z`, or an age, such as `2h`.
 pub fn moment(text: &str) -> Result<prost_types::Timestamp, String> {
     let time = match api_client::duration::parse(text) {
         Ok(ago) => jiff::Timestamp::now()
@@ -47,18 +47,18 @@ pub fn moment(text: &str) -> Result<prost_types::Timestamp, String> {
     })
 }
 
-/// Text for the audit trail, on one line: it is shown on terminals for as long as the mesh exists.
+/// Parses text for the audit trail. Rejects control characters, because the text is kept and later shown on terminals.
 pub fn words(text: &str) -> Result<String, String> {
     match text.chars().find(|character| character.is_control()) {
         Some(character) => Err(format!(
-            "it holds the control character U+{:04X}; write it on one line, without tabs and escape sequences",
+            "it contains the control character U+{:04X}; write it on one line, without tabs and escape sequences",
             u32::from(character)
         )),
         None => Ok(text.to_owned()),
     }
 }
 
-/// A duration in the contract's form.
+/// Converts a duration to its protobuf form.
 pub fn proto_duration(time: Duration) -> prost_types::Duration {
     prost_types::Duration {
         seconds: i64::try_from(time.as_secs()).unwrap_or(i64::MAX),
@@ -98,12 +98,12 @@ pub fn share(text: &str) -> Result<u32, String> {
     }
 }
 
-/// How fresh what is read has to be.
+/// Read consistency.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Freshness {
-    /// Everything that was acknowledged before is in it; needs a quorum
+    /// Includes every acknowledged write; needs a quorum
     Linearizable,
-    /// What the node that answers has; may be old
+    /// The state of the contacted node; may be stale
     Local,
 }
 

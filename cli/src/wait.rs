@@ -1,4 +1,4 @@
-//! Following an operation to its end.
+//! Waits for an operation to end.
 
 use std::time::Duration;
 
@@ -14,9 +14,9 @@ use crate::{
     progress::Spinner,
 };
 
-/// How long one long poll waits: short enough that a dead node is noticed, long enough to be idle between changes.
+/// Duration of one long poll: short enough to notice a dead node, long enough to stay idle between changes.
 const POLL: Duration = Duration::from_secs(20);
-/// Pause after a call that failed but may succeed later: an election takes this order of time.
+/// Backoff after a retryable error. An election takes about this long.
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// Flags of commands that start or end an operation.
@@ -26,14 +26,14 @@ pub struct WaitArgs {
     /// Wait until the operation has ended
     #[arg(long)]
     pub wait: bool,
-    /// How long to wait, such as 20s; the operation goes on after that
+    /// Maximum time to wait, such as 20s; the operation continues after that
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = crate::values::duration, allow_hyphen_values = true, requires = "wait")]
     pub timeout: Duration,
 }
 
-/// Follows operation `id` until it has ended, for `limit` at most. Tells `changed` of every version.
+/// Follows operation `id` until it ends, for at most `limit`. Calls `changed` for every version.
 ///
-/// Progress is shown where standard error is a terminal. An interrupt from now on says how to resume.
+/// Shows progress if standard error is a terminal. From now on, Ctrl-C prints how to resume.
 pub async fn until_ended(
     app: &mut App<'_>,
     client: &Client,
@@ -43,7 +43,7 @@ pub async fn until_ended(
 ) -> Result<Operation, Failure> {
     let deadline = Instant::now() + limit;
     app.on_interrupt(
-        "detached; the operation goes on",
+        "detached; the operation continues",
         format!("resume with `mesh operations watch {id}`"),
     );
     let spinner = Spinner::new(app);
@@ -79,7 +79,7 @@ pub async fn until_ended(
                     return Ok(now);
                 }
                 if !news && left > PAUSE {
-                    // A server that answers at once although nothing changed must not be asked in a loop.
+                    // Avoid a busy loop if the server responds at once without a change.
                     tokio::time::sleep(Duration::from_millis(50)).await;
                 }
             }
@@ -99,11 +99,11 @@ pub fn timed_out(id: &str, limit: Duration, operation: Option<&Operation>) -> Fa
     Failure::found(
         "deadline_exceeded",
         format!("operation {id} is still running after {waited}{detail}"),
-        format!("it goes on; resume with `mesh operations watch {id}`"),
+        format!("the operation continues; resume with `mesh operations watch {id}`"),
     )
 }
 
-/// An operation that did not reach its goal, as a failure with exit code 1.
+/// Fails with exit code 1 if the operation failed or was cancelled.
 pub fn goal(operation: &Operation) -> Result<(), Failure> {
     let (code, hint) = match operation.state() {
         State::Succeeded | State::Running | State::Unspecified => return Ok(()),

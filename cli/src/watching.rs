@@ -1,4 +1,4 @@
-//! Watching: what happens, as it happens, until the reader has seen enough.
+//! Prints the events of a watch until it is stopped.
 
 use std::time::Duration;
 
@@ -14,11 +14,11 @@ use crate::{
     output::{Format, json, watch},
 };
 
-/// Flags of everything that can be watched.
+/// Flags of every watch.
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Watching")]
 pub struct WatchArgs {
-    /// Go on behind an earlier watch of the same filter: its last token
+    /// Resume an earlier watch with the same filter from its last token
     #[arg(long = "resume", value_name = "TOKEN", default_value = "", hide_default_value = true)]
     pub token: String,
     /// Stop watching after this long
@@ -30,10 +30,10 @@ pub struct WatchArgs {
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Watching")]
 pub struct ListWatch {
-    /// Go on with what happens to them, until interrupted; jsonl has one message of the watch on each line
+    /// Keep streaming changes until interrupted; jsonl prints one watch message per line
     #[arg(short = 'w', long)]
     pub watch: bool,
-    /// Go on behind an earlier watch of the same filter: its last token
+    /// Resume an earlier watch with the same filter from its last token
     #[arg(
         long = "resume",
         value_name = "TOKEN",
@@ -48,7 +48,7 @@ pub struct ListWatch {
 }
 
 impl ListWatch {
-    /// The same as the flags of a watch.
+    /// Converts the flags to [`WatchArgs`].
     pub fn args(&self) -> WatchArgs {
         WatchArgs {
             token: self.token.clone(),
@@ -57,17 +57,17 @@ impl ListWatch {
     }
 }
 
-/// A message that can be shown as it comes.
-pub trait Shown: Message + Name {
-    /// The lines for people.
+/// A watch message that can be printed.
+pub trait Printable: Message + Name {
+    /// Returns the table lines.
     fn lines(&self, lines: &mut watch::Lines, app: &App<'_>) -> Result<String, Failure>;
-    /// The names of what it is about.
+    /// Returns the names of the records in the message.
     fn names(&self) -> Vec<String>;
-    /// Columns to begin with.
+    /// Returns the initial table layout.
     fn columns() -> watch::Lines;
 }
 
-impl Shown for WatchMessage {
+impl Printable for WatchMessage {
     fn lines(&self, lines: &mut watch::Lines, app: &App<'_>) -> Result<String, Failure> {
         lines.records(self, app.look())
     }
@@ -94,7 +94,7 @@ impl Shown for WatchMessage {
     }
 }
 
-impl Shown for WatchAuditMessage {
+impl Printable for WatchAuditMessage {
     fn lines(&self, lines: &mut watch::Lines, app: &App<'_>) -> Result<String, Failure> {
         Ok(match &self.message {
             Some(watch_audit_message::Message::Record(record)) => lines.trail(record, app.look()),
@@ -118,11 +118,11 @@ impl Shown for WatchAuditMessage {
     }
 }
 
-/// Shows what a watch brings, until it is interrupted, its time is over, or it cannot be gone on with. Where a stream
-/// breaks off it is taken up again, which a terminal is told of.
+/// Prints a watch's events until Ctrl-C, the time limit or a fatal error. Resumes a broken stream, and notes that on a
+/// terminal.
 pub async fn follow<M: WatchMethod>(app: &mut App<'_>, request: M::Request, args: &WatchArgs) -> Result<(), Failure>
 where
-    M::Response: Shown,
+    M::Response: Printable,
 {
     let mut lines = M::Response::columns();
     follow_with::<M>(app, request, args, |message, app| message.lines(&mut lines, app)).await
@@ -136,7 +136,7 @@ pub async fn follow_with<M: WatchMethod>(
     mut layout: impl FnMut(&M::Response, &App<'_>) -> Result<String, Failure>,
 ) -> Result<(), Failure>
 where
-    M::Response: Shown,
+    M::Response: Printable,
 {
     if !args.token.is_empty() {
         M::resume(&mut request, args.token.clone());
@@ -161,17 +161,17 @@ where
                 show(app, part, &message, &mut layout)?;
             }
             Event::Interrupted { why, anew } => {
-                let how = if anew { "; it begins anew" } else { "" };
-                app.tell(&format!("the watch broke off and is taken up again{how}: {why}"));
+                let how = if anew { "; restarting from a snapshot" } else { "" };
+                app.tell(&format!("watch interrupted, reconnecting{how}: {why}"));
             }
         }
         if !watch.token().is_empty() {
-            app.on_interrupt("no longer watching", format!("go on with --resume {}", watch.token()));
+            app.on_interrupt("no longer watching", format!("continue with --resume {}", watch.token()));
         }
     }
 }
 
-fn show<T: Shown>(
+fn show<T: Printable>(
     app: &mut App<'_>,
     part: Part,
     message: &T,

@@ -1,23 +1,23 @@
-//! What peers weigh: the shares of work that they were registered with.
+//! Peer weights: each peer's relative share of work.
 
 use std::collections::BTreeMap;
 
 use proto::v1::{Peer, simulate_shards_request::Node};
 
-/// What a peer weighs that says nothing of it.
-const USUAL: u32 = 100;
+/// The default weight of a peer.
+const DEFAULT_WEIGHT: u32 = 100;
 
 /// Weights by peer.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Weights(BTreeMap<String, u32>);
 
 impl Weights {
-    /// Takes note of a peer as it is.
+    /// Records a peer's weight.
     pub fn add(&mut self, peer: Peer) {
         self.0.insert(peer.id, peer.weight);
     }
 
-    /// The same with peers as they would be.
+    /// Overrides the weights with those of simulated peers.
     #[must_use]
     pub fn with(mut self, nodes: &[Node]) -> Self {
         for node in nodes {
@@ -28,9 +28,9 @@ impl Weights {
         self
     }
 
-    /// What a peer weighs, above 0.
+    /// Returns a peer's weight, which is above 0.
     pub fn of(&self, peer: &str) -> u64 {
         let weight = self.0.get(peer).copied().filter(|weight| *weight > 0);
-        weight.unwrap_or(USUAL).into()
+        weight.unwrap_or(DEFAULT_WEIGHT).into()
     }
 }

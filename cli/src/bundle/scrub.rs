@@ -1,21 +1,20 @@
 //! Removes credentials from a text: private keys, JSON Web Tokens, peer secrets and bearer tokens.
 //!
-//! Nothing in a bundle should hold one. People put them where they do not belong all the same: into a reason, a label, a
-//! note.
+//! A bundle should never contain one, but users may paste one into a reason, a label or a note.
 
 use std::borrow::Cow;
 
-/// What stands where something was taken out.
+/// The replacement for a removed credential.
 pub const REMOVED: &str = "[removed: looks like a credential]";
 
-/// Shorter runs behind `Bearer ` are words of a sentence.
+/// Anything shorter after `Bearer ` is taken for an ordinary word.
 const BEARER_BYTES_MIN: usize = 16;
-/// Shorter ones are no token: a header and a signature alone are longer.
+/// Minimum length of a JWT. Its header and signature alone are longer.
 const TOKEN_BYTES_MIN: usize = 40;
 /// The length of a peer secret's key: 32 bytes in base64url.
 const PEER_KEY_BYTES: usize = 43;
 
-/// The text without what looks like a credential, and how many were taken out.
+/// Returns the text with credentials removed, and the number removed.
 pub fn scrub(text: &str) -> (Cow<'_, str>, usize) {
     let mut out = String::new();
     let (mut rest, mut removed) = (text, 0);
@@ -33,7 +32,7 @@ pub fn scrub(text: &str) -> (Cow<'_, str>, usize) {
     (Cow::Owned(out), removed)
 }
 
-/// Where the first one begins, and how long it is.
+/// Returns the offset and length of the first credential.
 fn find(text: &str) -> Option<(usize, usize)> {
     [key(text), token(text), peer_secret(text), bearer(text)]
         .into_iter()
@@ -41,7 +40,7 @@ fn find(text: &str) -> Option<(usize, usize)> {
         .min()
 }
 
-/// A private key in PEM, to its end or to the end of the text where it has none.
+/// Finds a PEM private key. If its end marker is missing, it extends to the end of the text.
 fn key(text: &str) -> Option<(usize, usize)> {
     const LABEL: &str = "PRIVATE KEY-----";
     let mut from = 0;
@@ -64,7 +63,7 @@ fn is_token(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.')
 }
 
-/// A JSON Web Token: three parts of base64url, of which the first begins with `{"`.
+/// Finds a JSON Web Token: three base64url parts, the first of which encodes `{"`.
 fn token(text: &str) -> Option<(usize, usize)> {
     let mut from = 0;
     loop {
@@ -92,7 +91,7 @@ fn peer_secret(text: &str) -> Option<(usize, usize)> {
     }
 }
 
-/// What stands behind `Bearer`, in any case.
+/// Finds the token after `Bearer`, which is matched case-insensitively.
 fn bearer(text: &str) -> Option<(usize, usize)> {
     const WORD: &str = "bearer ";
     let bytes = text.as_bytes();
@@ -115,7 +114,7 @@ mod tests {
     const TOKEN: &str = "eyJhbGciOiJFUzI1NiJ9.eyJzdWIiOiJhbGljZSIsInNjb3BlIjoiYWRtaW4ifQ.c2lnbmF0dXJlLW9mLWl0-_";
 
     #[test]
-    fn credentials_are_taken_out_wherever_they_stand() {
+    fn credentials_are_removed_at_any_position() {
         let pem = "-----BEGIN EC PRIVATE KEY-----\nMHcCAQ\nabc=\n-----END EC PRIVATE KEY-----";
         for secret in [
             TOKEN,
@@ -142,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_else_stays_as_it_is() {
+    fn text_without_credentials_is_unchanged() {
         for text in [
             "",
             "a bearer of news, and eyJust a word.of.mine",

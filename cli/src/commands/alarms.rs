@@ -12,16 +12,16 @@ use crate::{
     output::{Format, alarms, json},
 };
 
-/// The verbs of alarms.
+/// Subcommands of `mesh alarms`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// List what is wrong with which node
+    /// List active alarms
     List(list::Args),
-    /// Take an alarm down; it goes up again where its cause is still there
+    /// Clear an alarm; it is raised again if its cause persists
     Disarm(disarm::Args),
 }
 
-/// Runs one verb.
+/// Runs a subcommand.
 pub async fn run(app: &mut App<'_>, verb: Verb) -> Result<(), Failure> {
     match verb {
         Verb::List(args) => list::run(app, &args).await,
@@ -29,7 +29,7 @@ pub async fn run(app: &mut App<'_>, verb: Verb) -> Result<(), Failure> {
     }
 }
 
-/// Shows the alarms that are up.
+/// Prints the active alarms.
 fn show(app: &mut App<'_>, answer: &ListAlarmsResponse) -> Result<(), Failure> {
     let look = app.look();
     let text = match app.format() {

@@ -9,20 +9,20 @@ use clap::Subcommand;
 
 use crate::{app::App, failure::Failure};
 
-/// The verbs of requests for approval.
+/// Subcommands of `mesh approvals`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// List requests for approval, newest first
+    /// List approval requests, newest first
     List(list::Args),
     /// Show one request, and what it would change
     Get(get::Args),
-    /// Agree to somebody else's request; the last who has to agree carries it out (asks)
+    /// Approve another person's request; the last required approval applies it (asks)
     Approve(approve::Args),
-    /// Say no to a request, or take back your own
+    /// Reject a request, or withdraw your own
     Reject(reject::Args),
 }
 
-/// Runs one verb.
+/// Runs a subcommand.
 pub async fn run(app: &mut App<'_>, verb: Verb) -> Result<(), Failure> {
     match verb {
         Verb::List(args) => list::run(app, args).await,

@@ -11,22 +11,22 @@ use clap::Subcommand;
 
 use crate::{app::App, failure::Failure};
 
-/// The verbs of the audit trail.
+/// Subcommands of `mesh audit`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// List who did what, newest first
+    /// List audit records, newest first
     List(list::Args),
-    /// Follow who does what, as it happens
+    /// Stream new audit records
     Tail(tail::Args),
-    /// Write the trail, or a time of it, to a file that can be checked without the mesh
+    /// Export the audit trail, or a time range of it, to a file that can be verified offline
     Export(export::Args),
-    /// List the signed points of the trail, or keep them in a file outside of the mesh
+    /// List the signed checkpoints, or save them to a file to keep outside the mesh
     Checkpoints(checkpoints::Args),
-    /// Check the hash chain and signatures of the trail, or of an export of it
+    /// Verify the hash chain and signatures of the audit trail, or of an export
     Verify(verify::Args),
 }
 
-/// Runs one verb.
+/// Runs a subcommand.
 pub async fn run(app: &mut App<'_>, verb: Verb) -> Result<(), Failure> {
     match verb {
         Verb::List(args) => list::run(app, args).await,

@@ -18,10 +18,10 @@ use crate::{
     preview,
 };
 
-/// The verbs of authorisation.
+/// Subcommands of `mesh auth`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// Whether the caller may do something; exit 1 where not. With --list, everything that there is to do
+    /// Check if you may perform an action (exit 1 if not), or list all actions with --list
     #[command(name = "can-i")]
     CanI(can_i::Args),
     /// Revoke a subject's tokens, client certificates and sessions; later ones work (asks)
@@ -35,7 +35,7 @@ pub enum Verb {
     RevokeSessions(revoke_sessions::Args),
 }
 
-/// Runs one verb.
+/// Runs a subcommand.
 pub async fn run(app: &mut App<'_>, verb: Verb) -> Result<(), Failure> {
     match verb {
         Verb::CanI(args) => can_i::run(app, args).await,

@@ -15,16 +15,16 @@ use crate::{
     output::{Format, clean, json, style, table},
 };
 
-/// The verbs of backups.
+/// Subcommands of `mesh backup`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// Write the whole mesh to a file, as it is at one revision, while it goes on
+    /// Save a consistent backup of the whole mesh to a file, while the mesh keeps running
     Save(save::Args),
-    /// Check a backup: every byte, its digest and the audit chain in it. Needs no mesh
+    /// Verify a backup offline: its checksum, its digest and its audit chain
     Verify(verify::Args),
 }
 
-/// Runs one verb.
+/// Runs a subcommand.
 pub async fn run(app: &mut App<'_>, verb: Verb) -> Result<(), Failure> {
     match verb {
         Verb::Save(args) => save::run(app, args).await,
@@ -32,7 +32,7 @@ pub async fn run(app: &mut App<'_>, verb: Verb) -> Result<(), Failure> {
     }
 }
 
-/// What a backup is, as scripts read it.
+/// Machine-readable description of a backup.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Document {
@@ -54,7 +54,7 @@ struct Document {
     verified: Option<Verified>,
 }
 
-/// What is known of one that was verified.
+/// Additional fields of a verified backup.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Verified {
@@ -139,7 +139,7 @@ impl Document {
     }
 }
 
-/// Shows a backup under a headline.
+/// Prints a backup's description under a headline.
 fn show(app: &mut App<'_>, headline: &str, document: &Document) -> Result<(), Failure> {
     let text = match app.format() {
         Format::Json => json::document(document)?,
@@ -158,7 +158,7 @@ fn show(app: &mut App<'_>, headline: &str, document: &Document) -> Result<(), Fa
     Ok(app.text(&text)?)
 }
 
-/// `12.3 MiB`, for people who wait.
+/// Formats a size for the progress line: `12.3 MiB`.
 fn mebibytes(bytes: u64) -> String {
     let tenths = bytes.saturating_mul(10) / (1024 * 1024);
     format!("{}.{} MiB", tenths / 10, tenths % 10)

@@ -13,24 +13,24 @@ use clap::Subcommand;
 
 use crate::{app::App, failure::Failure};
 
-/// The verbs of clusters.
+/// Subcommands of `mesh clusters`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// List clusters
     List(list::Args),
     /// Show one cluster
     Get(get::Args),
-    /// Write a cluster's descriptor, whole, from flags or a file
+    /// Create or replace a cluster's descriptor, from flags or a file
     Apply(apply::Args),
     /// Make a passive cluster the active one, by a planned or an emergency failover (needs --confirm)
     Promote(promote::Args),
     /// Fail over to the ready passive cluster with the lowest priority number (needs --confirm)
     Demote(demote::Args),
-    /// Fail over to the cluster that was active before
+    /// Fail over to the previously active cluster
     Failback(failback::Args),
 }
 
-/// Runs one verb.
+/// Runs a subcommand.
 pub async fn run(app: &mut App<'_>, verb: Verb) -> Result<(), Failure> {
     match verb {
         Verb::List(args) => list::run(app, args).await,

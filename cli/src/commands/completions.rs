@@ -4,7 +4,7 @@ use clap_complete::Shell;
 
 use crate::{app::App, failure::Failure};
 
-/// Which shell.
+/// Arguments of `mesh completions`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The shell: for bash, `source <(mesh completions bash)`

@@ -15,32 +15,32 @@ use crate::{
     output::{Format, clean, config::in_words},
 };
 
-/// The verbs of settings.
+/// Subcommands of `mesh config`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// List settings with their values and ranges
     List(list::Args),
     /// Show one setting
     Get(get::Args),
-    /// Set settings, or return them to their defaults (asks if history would be deleted)
+    /// Change settings, or reset them to their defaults (asks if history would be deleted)
     Set(set::Args),
-    /// List versions: who changed what, when and why
+    /// List earlier versions of the settings, with actor, time and reason
     History(history::Args),
-    /// Go back to the settings as they were at a revision (asks if history would be deleted)
+    /// Restore the settings of an earlier revision (asks if history would be deleted)
     Rollback(rollback::Args),
 }
 
-/// Adds to an answer for people what the values of some settings mean: a number is easily of another unit than was thought.
-fn tell_values(app: &mut App<'_>, config: &Config, is_told: impl Fn(&Setting) -> bool) -> Result<(), Failure> {
+/// Prints the selected settings with their units, in table formats. This exposes a number given in the wrong unit.
+fn tell_values(app: &mut App<'_>, config: &Config, is_selected: impl Fn(&Setting) -> bool) -> Result<(), Failure> {
     if matches!(app.format(), Format::Table | Format::Wide) {
-        for setting in config.items.iter().filter(|setting| is_told(setting)) {
+        for setting in config.items.iter().filter(|setting| is_selected(setting)) {
             app.line(&format!("{} = {}", clean(&setting.name), in_words(setting)))?;
         }
     }
     Ok(())
 }
 
-/// Runs one verb.
+/// Runs a subcommand.
 pub async fn run(app: &mut App<'_>, verb: Verb) -> Result<(), Failure> {
     match verb {
         Verb::List(args) => list::run(app, args).await,

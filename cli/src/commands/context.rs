@@ -6,14 +6,14 @@ use clap::Subcommand;
 
 use crate::{app::App, failure::Failure};
 
-/// The verbs of the context.
+/// Subcommands of `mesh context`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// Show where this program connects and as whom; asks no server
+    /// Show the resolved endpoints and credential, without contacting a server
     Show(show::Args),
 }
 
-/// Runs one verb.
+/// Runs a subcommand.
 pub fn run(app: &mut App<'_>, verb: &Verb) -> Result<(), Failure> {
     match verb {
         Verb::Show(args) => show::run(app, args),

@@ -6,14 +6,14 @@ use clap::Subcommand;
 
 use crate::{app::App, failure::Failure};
 
-/// The verbs of debugging.
+/// Subcommands of `mesh debug`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// Change how much a node logs, for a while
+    /// Change a node's log level temporarily
     LogLevel(log_level::Args),
 }
 
-/// Runs one verb.
+/// Runs a subcommand.
 pub async fn run(app: &mut App<'_>, verb: Verb) -> Result<(), Failure> {
     match verb {
         Verb::LogLevel(args) => log_level::run(app, args).await,

@@ -7,16 +7,16 @@ use clap::Subcommand;
 
 use crate::{app::App, failure::Failure};
 
-/// The verbs of history.
+/// Subcommands of `mesh history`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// How far back history and audit are kept
+    /// Show the range of retained history and audit
     Show(show::Args),
-    /// Let go of history and audit below a revision (asks)
+    /// Delete history and audit before a revision (asks)
     Compact(compact::Args),
 }
 
-/// Runs one verb.
+/// Runs a subcommand.
 pub async fn run(app: &mut App<'_>, verb: Verb) -> Result<(), Failure> {
     match verb {
         Verb::Show(args) => show::run(app, &args).await,

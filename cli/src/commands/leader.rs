@@ -12,16 +12,16 @@ use crate::{
     output::{Format, clean, json, table},
 };
 
-/// The verbs of leadership.
+/// Subcommands of `mesh leader`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// Show which node leads
+    /// Show the current leader
     Show(show::Args),
-    /// Hand leadership to another voter
+    /// Transfer leadership to another voter
     Transfer(transfer::Args),
 }
 
-/// Runs one verb.
+/// Runs a subcommand.
 pub async fn run(app: &mut App<'_>, verb: Verb) -> Result<(), Failure> {
     match verb {
         Verb::Show(args) => show::run(app, &args).await,
@@ -29,13 +29,13 @@ pub async fn run(app: &mut App<'_>, verb: Verb) -> Result<(), Failure> {
     }
 }
 
-/// Shows who leads; exit 1 where nobody does.
+/// Prints the leader. Exits with code 1 if there is none.
 fn show(app: &mut App<'_>, status: &Status) -> Result<(), Failure> {
     let Some(leader) = &status.leader else {
         return Err(Failure::found(
             "unhealthy",
             format!("no leader, as node {} sees it", status.answered_by),
-            "`mesh status` shows the nodes and how they are",
+            "`mesh status` shows the state of each node",
         ));
     };
     // Only a mesh of several clusters reports a role.

@@ -17,22 +17,22 @@ use crate::{
     output::{Format, json, members},
 };
 
-/// The verbs of members.
+/// Subcommands of `mesh members`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// List the nodes of the cluster: who votes, who lags
+    /// List the cluster's nodes with their roles and lag
     List,
-    /// Give leave for one new node to join; prints the token that it needs
+    /// Invite one new node, and print its join token
     Invite(invite::Args),
-    /// Add a node that runs already and waits for its cluster
+    /// Add a running node that is waiting to join
     Add(add::Args),
-    /// Let a node vote that has caught up
+    /// Promote a learner that has caught up to voter
     Promote(promote::Args),
-    /// Take a node out for good (asks)
+    /// Remove a node permanently (asks)
     Remove(remove::Args),
 }
 
-/// Runs one verb.
+/// Runs a subcommand.
 pub async fn run(app: &mut App<'_>, verb: Verb) -> Result<(), Failure> {
     match verb {
         Verb::List => list::run(app).await,
@@ -43,7 +43,7 @@ pub async fn run(app: &mut App<'_>, verb: Verb) -> Result<(), Failure> {
     }
 }
 
-/// Shows all members.
+/// Prints all members.
 fn show(app: &mut App<'_>, answer: &ListMembersResponse) -> Result<(), Failure> {
     let look = app.look();
     let text = match app.format() {
@@ -59,7 +59,7 @@ fn show(app: &mut App<'_>, answer: &ListMembersResponse) -> Result<(), Failure> 
     Ok(app.text(&text)?)
 }
 
-/// Shows what a change came to: one line for people, else the members as they are now.
+/// Prints the result of a change: one line in the table format, otherwise the new member list.
 fn changed(
     app: &mut App<'_>,
     answer: &Answer<ListMembersResponse>,
@@ -72,14 +72,14 @@ fn changed(
         Format::Table => {
             let voters = members.items.iter().filter(|node| node.voter).count();
             let said = change.said(answer, done, would);
-            let line = format!("node/{node} {said}; {} members, {voters} vote", members.items.len());
+            let line = format!("node/{node} {said}; {} members, {voters} voting", members.items.len());
             Ok(app.line(&line)?)
         }
         Format::Wide | Format::Json | Format::Yaml | Format::Jsonl | Format::Name => show(app, members),
     }
 }
 
-/// A node's number on the command line.
+/// Returns the parser for a node number.
 fn number() -> clap::builder::RangedU64ValueParser {
     clap::value_parser!(u64).range(1..)
 }

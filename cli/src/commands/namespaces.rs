@@ -26,24 +26,24 @@ use crate::{
     wait::{self, WaitArgs},
 };
 
-/// The verbs of namespaces.
+/// Subcommands of `mesh namespaces`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// List namespaces
     List(list::Args),
     /// Show one namespace, and how its shards are spread over peers
     Get(get::Args),
-    /// Make a namespace: its shards are placed by an operation
+    /// Create a namespace and start an operation that places its shards
     Create(create::Args),
-    /// Place its shards anew: by another preference, in more or fewer copies, onto peers that came (asks)
+    /// Reassign a namespace's shards: for another strategy or replica count, or onto new peers (asks)
     Reshape(reshape::Args),
-    /// Change the limits of its moves, and its rules for the rebalancer
+    /// Change a namespace's move limits and rebalancer rules
     Policy(policy::Args),
-    /// Take a namespace away (asks)
+    /// Delete a namespace (asks)
     Delete(delete::Args),
 }
 
-/// Runs one verb.
+/// Runs a subcommand.
 pub async fn run(app: &mut App<'_>, verb: Verb) -> Result<(), Failure> {
     match verb {
         Verb::List(args) => list::run(app, args).await,
@@ -55,27 +55,27 @@ pub async fn run(app: &mut App<'_>, verb: Verb) -> Result<(), Failure> {
     }
 }
 
-/// What moves are held to.
+/// Limits for shard moves.
 #[derive(Debug, Clone, clap::Args)]
 #[command(next_help_heading = "Moves")]
 pub struct PolicyArgs {
-    /// How a shard goes from one owner to the next: exclusive (the old one has stopped before the new one begins), or
-    /// overlap (for data planes that check the fencing token on every write) [default: exclusive]
+    /// With exclusive, the old owner stops before the new one starts. With overlap, the data plane must check
+    /// the fencing token on every write [default: exclusive]
     #[arg(long, value_name = "HOW", value_parser = hand_off)]
     hand_off: Option<HandOff>,
-    /// The most of its shards that move at the same time, 1 to 10000 [default: 16]
+    /// Maximum number of concurrent moves, 1 to 10000 [default: 16]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     moves_max: Option<u32>,
-    /// How long one step of a move may take, 1s to 24h [default: 60s]
+    /// Timeout of one step of a move, 1s to 24h [default: 60s]
     #[arg(long, value_name = "DURATION", value_parser = step)]
     step: Option<Duration>,
-    /// The largest share of its shards that one change may move beyond what has to [default: 10%]
+    /// Maximum share of shards that one change may move beyond the unavoidable ones [default: 10%]
     #[arg(long, value_name = "SHARE", value_parser = values::share)]
     max_moved: Option<u32>,
 }
 
 impl PolicyArgs {
-    /// The policy that they make of another; none where they say nothing.
+    /// Returns `policy` with the flags applied, or `None` if no flag is given.
     fn over(&self, policy: Policy) -> Option<Policy> {
         let Self {
             hand_off,
@@ -94,8 +94,8 @@ impl PolicyArgs {
         })
     }
 
-    /// Whether nothing is left to what there is.
-    fn is_whole(&self) -> bool {
+    /// Returns true if every flag is given, so that the current policy is not needed.
+    fn is_complete(&self) -> bool {
         self.hand_off.is_some() && self.moves_max.is_some() && self.step.is_some() && self.max_moved.is_some()
     }
 }
@@ -107,7 +107,7 @@ fn hand_off(text: &str) -> Result<HandOff, String> {
     }
 }
 
-/// A strategy by its word.
+/// Parses a placement strategy.
 pub(super) fn strategy(text: &str) -> Result<Strategy, String> {
     match Strategy::from_str_name(&text.to_ascii_uppercase()) {
         Some(strategy) if strategy != Strategy::Unspecified => Ok(strategy),
@@ -124,7 +124,7 @@ fn step(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Follows the operation that a change began, where it is to be waited for, and shows the namespace as it is then.
+/// Waits for the operation that a change started, if any, and prints the resulting namespace.
 async fn settled(app: &mut App<'_>, client: &Client, changed: &Namespace, wait: &WaitArgs) -> Result<(), Failure> {
     if !changed.operation.is_empty() {
         let phase = word(changed.phase().as_str_name());
@@ -138,7 +138,7 @@ async fn settled(app: &mut App<'_>, client: &Client, changed: &Namespace, wait: 
         Err(error) if error.code() == "not_found" => {
             return match app.format() {
                 Format::Table => Ok(app.line(&format!("namespace/{} deleted", clean(&changed.id)))?),
-                // As it was last.
+                // Print its last state.
                 _ => listing::one(app, changed),
             };
         }
@@ -160,7 +160,7 @@ async fn settled(app: &mut App<'_>, client: &Client, changed: &Namespace, wait: 
     }
 }
 
-/// Says how to follow what a change began.
+/// Prints the command that follows the operation, if the change started one.
 fn tell_operation(app: &mut App<'_>, answer: &Answer<Namespace>) {
     let operation = &answer.message.operation;
     if !operation.is_empty() && !answer.meta.dry_run {

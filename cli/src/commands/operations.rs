@@ -9,7 +9,7 @@ use clap::Subcommand;
 
 use crate::{app::App, failure::Failure};
 
-/// The verbs of operations.
+/// Subcommands of `mesh operations`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// List operations, newest first
@@ -18,11 +18,11 @@ pub enum Verb {
     Get(get::Args),
     /// Follow an operation to its end; Ctrl-C only detaches
     Watch(watch::Args),
-    /// Cancel a running operation and unwind what it did
+    /// Cancel a running operation and undo its changes
     Cancel(cancel::Args),
 }
 
-/// Runs one verb.
+/// Runs a subcommand.
 pub async fn run(app: &mut App<'_>, verb: Verb) -> Result<(), Failure> {
     match verb {
         Verb::List(args) => list::run(app, args).await,

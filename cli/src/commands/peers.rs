@@ -17,7 +17,7 @@ use clap::Subcommand;
 
 use crate::{app::App, failure::Failure};
 
-/// The verbs of peers.
+/// Subcommands of `mesh peers`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// List peers
@@ -26,13 +26,13 @@ pub enum Verb {
     Get(get::Args),
     /// Add a peer
     Register(register::Args),
-    /// Stop new work from reaching a peer, or several
+    /// Stop assigning new work to one or more peers
     Cordon(cordon::Args),
-    /// Let new work reach a peer again, or several
+    /// Resume assigning new work to one or more peers
     Uncordon(uncordon::Args),
-    /// Move everything off a peer, or several a few at a time (asks)
+    /// Move all work off one peer, or off several in batches (asks)
     Drain(drain::Args),
-    /// Cancel a drain, or bring a drained peer back, or several
+    /// Cancel a drain, or reactivate drained peers
     Undrain(undrain::Args),
     /// Set and remove labels and metadata
     Label(label::Args),
@@ -42,7 +42,7 @@ pub enum Verb {
     Deregister(deregister::Args),
 }
 
-/// Runs one verb.
+/// Runs a subcommand.
 pub async fn run(app: &mut App<'_>, verb: Verb) -> Result<(), Failure> {
     match verb {
         Verb::List(args) => list::run(app, args).await,

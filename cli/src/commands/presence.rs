@@ -6,14 +6,14 @@ use clap::Subcommand;
 
 use crate::{app::App, failure::Failure};
 
-/// The verbs of presence.
+/// Subcommands of `mesh presence`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// List peers with when they were last heard, and what they said
+    /// List peers with their last heartbeat and reported load
     List(list::Args),
 }
 
-/// Runs one verb.
+/// Runs a subcommand.
 pub async fn run(app: &mut App<'_>, verb: Verb) -> Result<(), Failure> {
     match verb {
         Verb::List(args) => list::run(app, args).await,

@@ -11,7 +11,7 @@ use clap::Subcommand;
 
 use crate::{app::App, failure::Failure};
 
-/// The verbs of replication.
+/// Subcommands of `mesh replication`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// Show each cluster's role and lag, and the next step. Works while the active cluster is down
@@ -26,7 +26,7 @@ pub enum Verb {
     Trail(trail::Args),
 }
 
-/// Runs one verb.
+/// Runs a subcommand.
 pub async fn run(app: &mut App<'_>, verb: Verb) -> Result<(), Failure> {
     match verb {
         Verb::Status => status::run(app).await,

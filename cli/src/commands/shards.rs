@@ -21,42 +21,42 @@ use clap::Subcommand;
 
 use crate::{app::App, failure::Failure};
 
-/// The verbs of shards.
+/// Subcommands of `mesh shards`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// List shards, or count them by owner
     List(list::Args),
-    /// Show one shard, as it is or as it was
+    /// Show one shard, now or at an earlier revision
     Get(get::Args),
     /// Show the shard that a key belongs to
     Locate(locate::Args),
-    /// Show what became of a shard, newest first
+    /// Show a shard's history, newest first
     History(history::Args),
-    /// Show which shards differ between two revisions (exit 1 where any does)
+    /// Show which shards differ between two revisions (exit 1 if any do)
     Diff(diff::Args),
-    /// Show what a change of peers or of a namespace would move (exit 6 where it would be refused)
+    /// Show what a change to peers or to a namespace would move (exit 6 if it would be refused)
     Simulate(simulate::Args),
     /// Move a shard to another owner
     #[command(name = "move")]
     MoveTo(move_to::Args),
-    /// Give up a move that has not switched yet
+    /// Cancel a move that has not switched owners yet
     CancelMove(which::Args),
-    /// Keep a shard where it is; it is served
+    /// Keep a shard on its current owner; it is still served
     Pause(which::Args),
-    /// Let a paused shard be moved again
+    /// Allow a paused shard to move again
     Resume(which::Args),
-    /// Have nobody serve a shard (asks)
+    /// Stop serving a shard (asks)
     Disable(which::Args),
-    /// Have a disabled shard served again, under a new token
+    /// Serve a disabled shard again, under a new fencing token
     Enable(which::Args),
-    /// Follow what happens to shards
+    /// Stream changes to shards
     Watch(watch::Args),
     /// Move shards by load: plan, approve, follow, stop, undo, explain
     #[command(subcommand)]
     Rebalance(rebalance::Verb),
 }
 
-/// Runs one verb.
+/// Runs a subcommand.
 pub async fn run(app: &mut App<'_>, verb: Verb) -> Result<(), Failure> {
     match verb {
         Verb::List(args) => list::run(app, args).await,

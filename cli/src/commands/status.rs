@@ -12,10 +12,11 @@ use crate::{
     output::{Format, clean, json, status},
 };
 
-/// How long the other nodes have to tell of their warnings.
+/// Timeout for fetching the other nodes' warnings.
 const WARNINGS_WITHIN: Duration = Duration::from_secs(1);
 
-/// Shows the status, as the leader knows it where it answers, or as the node that is asked knows it by itself; and fails with exit code 1 where there is no quorum or no leader.
+/// Prints the leader's view of the status if the leader responds, otherwise the contacted node's own view. Exits with
+/// code 1 if there is no quorum or no leader.
 pub async fn run(app: &mut App<'_>) -> Result<(), Failure> {
     let client = app.client()?;
     let options = CallOptions {
@@ -26,7 +27,7 @@ pub async fn run(app: &mut App<'_>) -> Result<(), Failure> {
     let over = match answer.meta.downgrade {
         None => answer.meta.transport.to_owned(),
         Some(why) => format!(
-            "{}, because HTTP/3 could not be had: {}",
+            "{}, because HTTP/3 is unavailable: {}",
             answer.meta.transport,
             why.describe()
         ),
@@ -54,21 +55,21 @@ pub async fn run(app: &mut App<'_>) -> Result<(), Failure> {
     }
 }
 
-/// What an operator should see to, on every node that answers soon: only a node itself knows its certificates. Those
-/// that do not answer are on the screen as such.
+/// Collects the warnings of every node that responds in time, because only a node knows its own certificates. The
+/// status screen already shows unreachable nodes.
 async fn warnings(client: &Client, answer: &Status) -> Vec<(u64, String)> {
     let others = answer.nodes.iter().filter(|node| node.id != answer.answered_by);
     let others = others
         .filter(|node| node.role() != Role::Unreachable)
         .cloned()
         .collect();
-    let told = nodes::ask_all::<GetStatus>(client, others, GetStatusRequest {}, WARNINGS_WITHIN).await;
-    let told = told
+    let responses = nodes::ask_all::<GetStatus>(client, others, GetStatusRequest {}, WARNINGS_WITHIN).await;
+    let responses = responses
         .into_iter()
         .filter_map(|(node, status)| Some((node.id, status.ok()?.warnings)));
     let own = (answer.answered_by, answer.warnings.clone());
     let mut warnings: Vec<(u64, String)> = std::iter::once(own)
-        .chain(told)
+        .chain(responses)
         .flat_map(|(node, lines)| lines.into_iter().map(move |line| (node, line)))
         .collect();
     warnings.sort();

@@ -6,14 +6,14 @@ use clap::Subcommand;
 
 use crate::{app::App, failure::Failure};
 
-/// The verbs of support.
+/// Subcommands of `mesh support`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// Collect what helps to find out what is wrong, from every node, into one file
+    /// Collect diagnostics from every node into one file
     Bundle(bundle::Args),
 }
 
-/// Runs one verb.
+/// Runs a subcommand.
 pub async fn run(app: &mut App<'_>, verb: Verb) -> Result<(), Failure> {
     match verb {
         Verb::Bundle(args) => bundle::run(app, args).await,

@@ -7,16 +7,16 @@ use clap::Subcommand;
 
 use crate::{app::App, failure::Failure};
 
-/// The verbs of upgrades.
+/// Subcommands of `mesh upgrade`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// What each node runs, and whether the upgrade can be finalized
+    /// Show each node's release, and whether the upgrade can be finalized
     Status(status::Args),
-    /// Raise the feature level for good: no older program can run afterwards (asks)
+    /// Raise the feature level permanently; older releases cannot run afterwards (asks)
     Finalize(finalize::Args),
 }
 
-/// Runs one verb.
+/// Runs a subcommand.
 pub async fn run(app: &mut App<'_>, verb: Verb) -> Result<(), Failure> {
     match verb {
         Verb::Status(args) => status::run(app, &args).await,

@@ -4,11 +4,11 @@ use serde_json::json;
 
 use crate::{app::App, failure::Failure, output::Format};
 
-/// Nothing to choose.
+/// Arguments of `mesh version`.
 #[derive(Debug, clap::Args)]
 pub struct Args {}
 
-/// The version of this program; asks no server. The nodes' versions are in `mesh status -o wide`.
+/// Prints the version of this program without contacting a server. `mesh status -o wide` shows the nodes' versions.
 pub fn run(app: &mut App<'_>, _: &Args) -> Result<(), Failure> {
     let version = env!("CARGO_PKG_VERSION");
     let text = match app.format() {

@@ -10,14 +10,14 @@ use crate::{
     watching::{self, WatchArgs},
 };
 
-/// What to watch.
+/// Arguments of `mesh watch`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Only records of these kinds: peer, operation, cluster, config, approval, namespace,
     /// shard. The kinds rebalance-plan and rebalancer are shown only if they are named
     #[arg(long = "kind", value_name = "KIND", value_delimiter = ',')]
     kinds: Vec<String>,
-    /// Only what belongs to this cluster: its peers, and its descriptor
+    /// Only this cluster's peers and descriptor
     #[arg(long, value_name = "ID", default_value = "", hide_default_value = true)]
     cluster: String,
     /// Only peers whose labels match: zone=a,tier!=test,gpu,!legacy,region in (eu,us),team="web,db"
@@ -29,10 +29,10 @@ pub struct Args {
         hide_default_value = true
     )]
     selector: String,
-    /// Only records of this id
+    /// Only records with this id
     #[arg(long, value_name = "ID", default_value = "", hide_default_value = true)]
     id: String,
-    /// Begin with what there is
+    /// Start with the current state
     #[arg(long, conflicts_with = "token")]
     snapshot: bool,
     #[command(flatten)]

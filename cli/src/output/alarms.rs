@@ -8,7 +8,7 @@ use super::{
     time,
 };
 
-/// The alarm of too many silent peers: the mesh runs, and what it is for does not.
+/// The alarm for too many silent peers: the control plane is up, but the data plane may be down.
 pub const MASS_SILENCE: &str = "MASS_SILENCE";
 
 /// `alarm/2/NOSPACE`
@@ -16,7 +16,7 @@ pub fn name(alarm: &Alarm) -> String {
     format!("alarm/{}/{}", alarm.node, clean(&alarm.name))
 }
 
-/// The node that an alarm is about; `-` for one about the mesh.
+/// Returns the alarm's node, or `-` for a mesh-wide alarm.
 pub fn node(alarm: &Alarm) -> Text {
     match alarm.node {
         0 => Text::new("-"),
@@ -24,7 +24,7 @@ pub fn node(alarm: &Alarm) -> Text {
     }
 }
 
-/// All of them, one on a line.
+/// Returns a table of alarms.
 pub fn table(alarms: &[Alarm], look: Look) -> String {
     let rows = alarms.iter().map(|alarm| {
         let since = if look.wide {

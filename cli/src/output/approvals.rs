@@ -24,7 +24,7 @@ pub fn status(status: approval::Status) -> Text {
     }
 }
 
-/// What would become of a record, as dry runs show it.
+/// Returns the changes to one record, in the form that dry runs show.
 pub fn differences(effect: &approval::Effect) -> Vec<Difference> {
     let some =
         |field: &str, text: &String| (!text.is_empty()).then(|| diff::shown(field, super::clean(text).into_owned()));

@@ -10,7 +10,7 @@ use super::{
     word,
 };
 
-/// What came of it, in its colour.
+/// Returns the record's outcome, coloured.
 pub fn outcome(record: &AuditRecord) -> Text {
     let word = word(record.outcome().as_str_name());
     match record.outcome() {

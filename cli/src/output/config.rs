@@ -28,7 +28,7 @@ fn value(value: u64, unit: &str) -> String {
     }
 }
 
-/// A setting's value in words: `3.6 s`. Older nodes do not say it.
+/// Returns a setting's value with its unit: `3.6 s`. Falls back to [`shown`] for older nodes, which do not send it.
 pub fn in_words(setting: &Setting) -> String {
     match setting.text.as_str() {
         "" => shown(setting),
@@ -36,7 +36,7 @@ pub fn in_words(setting: &Setting) -> String {
     }
 }
 
-/// A setting's value as people write it: the word of a choice, a duration where it is one.
+/// Returns a setting's value as users write it: a choice's name, a duration or a number.
 pub fn shown(setting: &Setting) -> String {
     match setting.choice.as_str() {
         "" if setting.unit == ADDRESS => clean(&setting.text).into_owned(),
@@ -106,7 +106,7 @@ impl Subject for Config {
         self.changed_revision
     }
 
-    /// Setting by setting.
+    /// Compares setting by setting.
     fn differences(before: Option<&Self>, after: Option<&Self>) -> Result<Vec<Difference>, Failure> {
         let (before, after) = (
             before.map_or(&[][..], |b| &b.items),

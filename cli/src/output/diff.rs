@@ -1,4 +1,4 @@
-//! What a dry run would change, field by field.
+//! Field-by-field diff of a record, for dry runs.
 
 use std::collections::BTreeMap;
 
@@ -8,9 +8,9 @@ use serde_json::Value;
 use super::{clean, style};
 use crate::failure::Failure;
 
-/// Bookkeeping that changes with every change, and says nothing about what was asked for.
+/// Metadata fields that change with every mutation and are left out of a diff.
 const BOOKKEEPING: [&str; 5] = ["etag", "changedAt", "changedRevision", "createdAt", "createdRevision"];
-/// Fields whose values are words of an enum, which people read in lower case.
+/// Enum fields, whose values are shown in lower case.
 const WORDS: [&str; 10] = [
     "status",
     "health",
@@ -29,13 +29,13 @@ const WORDS: [&str; 10] = [
 pub struct Difference {
     /// `status`, `labels.zone`
     pub field: String,
-    /// Absent where the field is new.
+    /// `None` if the field was added.
     pub before: Option<String>,
-    /// Absent where the field is gone.
+    /// `None` if the field was removed.
     pub after: Option<String>,
 }
 
-/// The fields in which two states of a record differ. An absent record differs in every field that holds something.
+/// Returns the fields that differ between two states of a record. An absent record differs in every non-empty field.
 pub fn between<M: Message + Name>(before: Option<&M>, after: Option<&M>) -> Result<Vec<Difference>, Failure> {
     let (before, after) = (flat(before)?, flat(after)?);
     let fields: std::collections::BTreeSet<&String> = before.keys().chain(after.keys()).collect();
@@ -69,14 +69,14 @@ pub fn render(differences: &[Difference], colour: bool) -> String {
     out
 }
 
-/// Leaves by their path. Fields that hold nothing count as absent.
+/// Flattens a message into its leaf values by path. Empty fields are omitted.
 fn flat<M: Message + Name>(message: Option<&M>) -> Result<BTreeMap<String, String>, Failure> {
     let mut leaves = BTreeMap::new();
     if let Some(message) = message {
         let value = proto::json::to_value(message).map_err(|error| {
             Failure::found(
                 "internal",
-                format!("the record cannot be compared: {error}"),
+                format!("cannot compare the record: {error}"),
                 "use -o json",
             )
         })?;
@@ -109,7 +109,7 @@ fn collect(value: &Value, path: String, leaves: &mut BTreeMap<String, String>) {
     }
 }
 
-/// A field's value as people read it.
+/// Formats a field's value for display.
 pub fn shown(field: &str, text: String) -> String {
     match WORDS.contains(&field) {
         true => super::word(&text),

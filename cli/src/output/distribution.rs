@@ -1,4 +1,4 @@
-//! How shards are spread over peers: a line and a bar for each.
+//! The distribution of shards over peers, with one row and bar per peer.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,36 +10,36 @@ use super::{
 };
 use crate::{peers::Peers, weights::Weights};
 
-/// Columns of a bar whose peer owns as much as whoever owns the most.
+/// Width of the longest bar, in columns.
 const BAR: u64 = 32;
-/// With more peers than this only the ends are shown: who owns the most and who the least.
+/// With more peers than this, only those with the most and the fewest shards are shown.
 const PEERS_MAX: usize = 40;
-/// How many of each end.
+/// Number of peers shown at each end.
 const ENDS: usize = 15;
 
-/// What one peer holds, and what it held or would hold.
+/// One peer's shard counts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Row {
     peer: String,
     owned: u64,
     replicas: u64,
-    /// Its share of work, against those of the others.
+    /// The peer's relative weight.
     weight: u64,
-    /// Before, where that is another question.
+    /// Owned shards and replicas before the change, if the table shows a change.
     before: Option<(u64, u64)>,
 }
 
-/// Shards counted by who owns and who holds them.
+/// Shard counts by owner and replica holder.
 #[derive(Debug, Default)]
-pub struct Counted {
+pub struct ShardCounts {
     peers: BTreeMap<String, (u64, u64)>,
     statuses: BTreeMap<i32, u64>,
     shards: u64,
     unowned: u64,
 }
 
-impl Counted {
-    /// Counts one more.
+impl ShardCounts {
+    /// Counts one shard.
     pub fn add(&mut self, shard: &proto::v1::Shard) {
         self.shards += 1;
         *self.statuses.entry(shard.status).or_default() += 1;
@@ -58,14 +58,14 @@ impl Counted {
     }
 
     fn peer(&mut self, peer: &str) -> &mut (u64, u64) {
-        // Not `entry`: nearly always it is there, and its name need not be copied.
+        // The peer is nearly always present, so check before copying its name.
         if !self.peers.contains_key(peer) {
             self.peers.insert(peer.to_owned(), (0, 0));
         }
         self.peers.entry(peer.to_owned()).or_default()
     }
 
-    /// One line for all of them, then one for each peer, measured by what it weighs.
+    /// Returns a summary line, then one row per peer, compared with its weighted share.
     pub fn render(&self, known: &Peers, look: Look) -> String {
         let mut parts = Vec::new();
         for (status, number) in &self.statuses {
@@ -101,17 +101,17 @@ impl Counted {
     }
 }
 
-/// What is said of shards whose owner may not be there, and of how many that are is not known; nothing where there are none.
+/// Describes the number of shards that silent peers own; `None` as input means unknown. Returns `None` for zero.
 pub fn owned_by_silent(shards: Option<u64>) -> Option<String> {
     match shards {
         Some(0) => None,
         Some(1) => Some("1 owned by a silent peer: mesh presence list".to_owned()),
         Some(more) => Some(format!("{more} owned by silent peers: mesh presence list")),
-        None => Some("how many are owned by silent peers is not known: mesh presence list".to_owned()),
+        None => Some("the number owned by silent peers is unknown: mesh presence list".to_owned()),
     }
 }
 
-/// What peers hold, measured by what they weigh.
+/// Renders each peer's current shards, compared with its weighted share.
 pub fn now(loads: &[ShardLoad], weights: &Weights, look: Look) -> String {
     let rows = loads.iter().map(|load| Row {
         peer: load.peer.clone(),
@@ -123,7 +123,7 @@ pub fn now(loads: &[ShardLoad], weights: &Weights, look: Look) -> String {
     render(rows.collect(), look)
 }
 
-/// What peers hold before and after, measured by what they weigh.
+/// Renders each peer's shards before and after a change, compared with its weighted share.
 pub fn change(loads: &[ShardLoad], weights: &Weights, look: Look) -> String {
     let rows = loads.iter().map(|load| Row {
         peer: load.peer.clone(),
@@ -135,23 +135,23 @@ pub fn change(loads: &[ShardLoad], weights: &Weights, look: Look) -> String {
     render(rows.collect(), look)
 }
 
-/// What the rows are measured by.
+/// Totals that each row is compared with.
 #[derive(Clone, Copy)]
 struct Scale {
-    /// Shards that are owned.
+    /// Number of owned shards.
     total: u64,
-    /// Peers that own any.
+    /// Number of peers that own a shard.
     holding: u64,
-    /// What they weigh together.
+    /// Total weight of those peers.
     weight: u64,
-    /// Whether the peers weigh different things: then a share is not the mean.
+    /// True if the weights differ, so that a peer's fair share is not the mean.
     weighed: bool,
-    /// What the one with the most owns.
+    /// The highest number of shards that one peer owns.
     most: u64,
 }
 
 impl Scale {
-    /// `part` of `whole`, rounded; 0 of nothing.
+    /// Divides `part` by `whole` and rounds. Returns 0 if `whole` is 0.
     fn share(part: u64, whole: u64) -> u64 {
         (part + whole / 2).checked_div(whole).unwrap_or_default()
     }
@@ -161,7 +161,7 @@ impl Scale {
         Self::share(self.total * 10, self.holding)
     }
 
-    /// What a peer owns of what would be its by its weight.
+    /// Returns the peer's shards as a percentage of its fair share.
     fn percent(self, row: &Row) -> Text {
         match self.total * row.weight {
             0 => Text::new(""),
@@ -169,11 +169,11 @@ impl Scale {
         }
     }
 
-    /// `########|##` above what would be the peer's by its weight, `####....|` below it: where all weigh the same the `|` stands
-    /// at the mean in every line.
+    /// Draws `########|##` for a peer above its fair share, and `####....|` for one below. With equal weights, `|`
+    /// marks the mean.
     fn bar(self, row: &Row) -> Text {
         let filled = Self::share(row.owned * BAR, self.most);
-        // A peer that owns next to nothing of what is due to it needs no bar beyond the longest.
+        // Cap the marker at the longest bar, for a peer far below its fair share.
         let mark = Self::share(self.total * row.weight * BAR, self.most * self.weight).min(BAR);
         let mut bar = String::new();
         for column in 0..filled.max(mark) {
@@ -232,7 +232,7 @@ fn render(mut rows: Vec<Row>, look: Look) -> String {
     text.push_str(&table_of(&rows, scale, look));
     if between > 0 {
         text.push_str(&format!(
-            "those with the most and the least; {between} between them: -o wide shows all\n"
+            "showing the peers with the most and the fewest shards; {between} between them: -o wide shows all\n"
         ));
     }
     text
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn the_mean_stands_in_one_column() {
+    fn mean_marker_is_aligned() {
         let text = now(
             &[load("p1", 0, 40), load("p2", 0, 20), load("p3", 0, 0)],
             &Weights::default(),
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn who_weighs_more_is_due_more() {
+    fn fair_share_follows_weight() {
         let node = proto::v1::simulate_shards_request::Node {
             id: "p2".to_owned(),
             weight: Some(300),
@@ -334,7 +334,7 @@ mod tests {
              p1    10     100 %     ###########|\n\
              p2    30     100 %     ################################|\n"
         );
-        let mut counted = Counted::default();
+        let mut counted = ShardCounts::default();
         for (owner, shards) in [("p1", 10), ("p2", 30)] {
             let shard = proto::v1::Shard {
                 owner: owner.to_owned(),
@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn of_many_the_ends_are_shown() {
+    fn long_table_shows_only_top_and_bottom_peers() {
         let loads: Vec<ShardLoad> = (0..1_000).map(|at| load(&format!("p{at:03}"), 0, 1 + at)).collect();
         let text = now(&loads, &Weights::default(), LOOK);
         assert_eq!(text.lines().count(), 1 + 1 + 30 + 1, "{text}");

@@ -1,4 +1,4 @@
-//! How far back history goes.
+//! The range of retained history.
 
 use proto::v1::{Compaction, History};
 

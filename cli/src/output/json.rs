@@ -1,7 +1,6 @@
-//! JSON and YAML: the contract's own form of a message, in the order of its fields.
+//! JSON and YAML output: a message in the contract's form, with fields in their declared order.
 //!
-//! A document may end up on a terminal, so characters that a terminal acts on are escaped in it: the same strings to
-//! whoever parses it.
+//! A document may be printed to a terminal, so control characters are escaped. Parsers still read the same strings.
 
 use prost::{Message, Name};
 use proto::{json::Json, v1::Problem};
@@ -11,32 +10,32 @@ use serde_json::Value;
 use super::is_unsafe;
 use crate::failure::Failure;
 
-/// A message on several lines, with a line end.
+/// Formats a message as indented JSON, with a final newline.
 pub fn pretty<M: Message + Name>(message: &M) -> Result<String, Failure> {
     let message = proto::json::dynamic(message).map_err(unshowable)?;
     document(&Json(&message))
 }
 
-/// A message on one line, with a line end.
+/// Formats a message as one line of JSON, with a final newline.
 pub fn line<M: Message + Name>(message: &M) -> Result<String, Failure> {
     let message = proto::json::dynamic(message).map_err(unshowable)?;
     document_line(&Json(&message))
 }
 
-/// A document of this program's own on several lines, with a line end.
+/// Formats any serializable value as indented JSON, with a final newline.
 pub fn document(document: &impl Serialize) -> Result<String, Failure> {
     let text = serde_json::to_string_pretty(document).map_err(unshowable)?;
     Ok(escape(text) + "\n")
 }
 
-/// A document of this program's own on one line, with a line end.
+/// Formats any serializable value as one line of JSON, with a final newline.
 pub fn document_line(document: &impl Serialize) -> Result<String, Failure> {
     let text = serde_json::to_string(document).map_err(unshowable)?;
     Ok(escape(text) + "\n")
 }
 
-/// JSON with what is unsafe on a terminal in JSON's own escapes. Such characters are only ever part of a string in it; the line
-/// ends between members are the document's own, those in strings are escaped already.
+/// Replaces terminal-unsafe characters with JSON escapes. They occur only inside strings. Raw newlines are indentation,
+/// because those in strings are already escaped.
 fn escape(json: String) -> String {
     let acts = |character: char| character != '\n' && is_unsafe(character);
     if !json.chars().any(acts) {
@@ -53,13 +52,13 @@ fn escape(json: String) -> String {
     out
 }
 
-/// A message as YAML, with a line end.
+/// Formats a message as YAML, with a final newline.
 pub fn yaml<M: Message + Name>(message: &M) -> Result<String, Failure> {
     let message = proto::json::dynamic(message).map_err(unshowable)?;
     document_yaml(&Json(&message))
 }
 
-/// A document of this program's own as YAML, with a line end. The library escapes control characters itself.
+/// Formats any serializable value as YAML, with a final newline. The library escapes control characters itself.
 pub fn document_yaml(document: &impl Serialize) -> Result<String, Failure> {
     let mut text = serde_saphyr::to_string(document).map_err(unshowable)?;
     if !text.ends_with('\n') {
@@ -68,7 +67,7 @@ pub fn document_yaml(document: &impl Serialize) -> Result<String, Failure> {
     Ok(text)
 }
 
-/// A problem document on one line: empty members are left out, except that `retryable` is always said.
+/// Formats a problem document as one line. Omits empty members, except `retryable`.
 pub fn problem(problem: &Problem) -> String {
     let mut value = proto::json::to_value(problem).unwrap_or_default();
     if let Value::Object(members) = &mut value {
@@ -87,7 +86,7 @@ pub fn problem(problem: &Problem) -> String {
 fn unshowable(error: impl std::fmt::Display) -> Failure {
     Failure::found(
         "internal",
-        format!("the answer cannot be written: {error}"),
+        format!("cannot format the response: {error}"),
         "use -o table",
     )
 }
@@ -99,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn documents_are_safe_on_a_terminal_and_say_the_same() {
+    fn documents_escape_control_characters_and_round_trip() {
         let all: String = (0..=0xa0)
             .filter_map(char::from_u32)
             .chain("\u{202e}\u{2066}\u{200e}\u{61c} ä 日 \\u009b".chars())

@@ -1,4 +1,4 @@
-//! How much nodes log.
+//! Log levels of nodes.
 
 use proto::v1::LogLevel;
 

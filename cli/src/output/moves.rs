@@ -1,17 +1,17 @@
-//! What a change of the map moves: a simulation of it, or the difference between two revisions.
+//! Shard moves, from a simulation or from a diff between two revisions.
 
 use proto::v1::{DiffShardsResponse, ShardChange, SimulateShardsResponse, simulate_shards_response::Guardrail};
 
 use super::{Look, Show as _, clean, count, distribution, namespaces::duration, percent, style, table};
 use crate::weights::Weights;
 
-/// How many changes a table shows; `wide` shows all that the mesh sent.
+/// Maximum number of changes in a table. `wide` shows all that the mesh sent.
 const CHANGES_MAX: usize = 20;
 
-/// The answer to a simulation, for people.
+/// Lays out the result of a simulation.
 pub fn simulation(answer: &SimulateShardsResponse, weights: &Weights, look: Look) -> String {
     let mut text = format!(
-        "{} of {} would move ({}), of which {} have to",
+        "{} of {} would move ({}), {} of them unavoidably",
         answer.moved,
         count(answer.shards.into(), "shard"),
         percent(answer.moved_permille),
@@ -35,7 +35,7 @@ pub fn simulation(answer: &SimulateShardsResponse, weights: &Weights, look: Look
     ));
     if answer.rounds > 0 {
         text.push_str(&format!(
-            "it would take about {}, in {}; {} at the most\n",
+            "it would take about {}, in {}; at most {}\n",
             duration(answer.estimated.as_ref()),
             count(answer.rounds.into(), "round"),
             duration(answer.at_most.as_ref()),
@@ -65,7 +65,7 @@ fn line(guardrail: &Guardrail, colour: bool) -> String {
     )
 }
 
-/// The difference between two revisions, for people.
+/// Lays out the diff between two revisions.
 pub fn difference(answer: &DiffShardsResponse, look: Look) -> String {
     let (from, to) = (answer.from_revision, answer.to_revision);
     if answer.changes.is_empty() {
@@ -78,12 +78,12 @@ pub fn difference(answer: &DiffShardsResponse, look: Look) -> String {
         percent(answer.moved_permille),
         others(answer),
     );
-    // What peers weighed then is not known: all are measured alike.
+    // Past weights are unknown, so all peers are weighted equally.
     text.push_str(&distribution::change(&answer.loads, &Weights::default(), look));
     text + &changes(&answer.changes, answer.truncated, look)
 }
 
-/// What else became of shards: `; 12 are new, 1 is gone`. Of more changes than the mesh sends at once it counts those sent.
+/// Describes the changes other than moves: `; 12 are new, 1 is gone`. If the list is truncated, counts only those sent.
 fn others(answer: &DiffShardsResponse) -> String {
     let (mut new, mut gone, mut token) = (0_u64, 0_u64, 0_u64);
     for change in &answer.changes {
@@ -100,7 +100,7 @@ fn others(answer: &DiffShardsResponse) -> String {
     let parts = [
         (new, format!("{new} {} new", is(new))),
         (gone, format!("{gone} {} gone", is(gone))),
-        (token, format!("{token} {has} only another token")),
+        (token, format!("{token} {has} only a new token")),
     ];
     let parts: Vec<String> = parts
         .into_iter()
@@ -128,7 +128,7 @@ fn changes(changes: &[ShardChange], truncated: bool, look: Look) -> String {
         text.push_str(&format!("and {more} more: -o wide shows them\n"));
     }
     if truncated && (look.wide || more == 0) {
-        text.push_str("and more than the mesh sends at once: the figures count them all\n");
+        text.push_str("the list is truncated, but the totals count all changes\n");
     }
     text
 }

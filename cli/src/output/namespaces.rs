@@ -31,7 +31,7 @@ fn ownership(namespace: &Namespace) -> Text {
     })
 }
 
-/// A duration of the contract as people write it; `-` where there is none.
+/// Formats a protobuf duration, or `-` if there is none.
 pub fn duration(duration: Option<&prost_types::Duration>) -> String {
     let Some(duration) = duration else {
         return "-".to_owned();

@@ -37,7 +37,7 @@ pub fn summary(operation: &Operation) -> impl Iterator<Item = String> {
     parts.into_iter().filter(|part| !part.is_empty())
 }
 
-/// The step that is under way, or was last.
+/// Returns the name of the active step, or else of the last completed one.
 pub fn step(operation: &Operation) -> String {
     use operation::step::Phase;
     let steps = &operation.steps;
@@ -51,7 +51,7 @@ fn steps(operation: &Operation) -> String {
     operation.steps.iter().map(one).collect::<Vec<_>>().join(", ")
 }
 
-/// Each peer and how far it is: `edge-1 (drained), edge-2 (draining)`.
+/// Lists each peer with its state: `edge-1 (drained), edge-2 (draining)`.
 fn items(operation: &Operation) -> String {
     let one = |item: &operation::Item| format!("{} ({})", item.peer, word(item.state().as_str_name()));
     operation.items.iter().map(one).collect::<Vec<_>>().join(", ")
@@ -111,7 +111,7 @@ impl Show for Operation {
             ("detail", Text::new(&self.detail)),
             ("progress", progress_cell(self)),
             ("waiting since", time(&self.waiting_since).into()),
-            // Of what has ended well it says nothing any more.
+            // The deadline is irrelevant once the operation has succeeded or was cancelled.
             (
                 "deadline",
                 match self.state() {

@@ -1,4 +1,4 @@
-//! What the leader has heard of peers.
+//! Peers' heartbeats, as the leader last received them.
 
 use proto::v1::{Presence, presence};
 

@@ -1,4 +1,4 @@
-//! Shards, and what became of them.
+//! Shards and their history.
 
 use proto::v1::{FencingToken, Shard, ShardChange, list_shard_history_response::Entry, shard};
 
@@ -34,19 +34,19 @@ pub fn token(token: Option<&FencingToken>) -> String {
     })
 }
 
-/// `to p2, preparing`: where a shard goes, and how far it is.
+/// Describes a move's target and step: `to p2, preparing`.
 fn moving(shard: &Shard) -> String {
     shard.moving.as_ref().map_or_else(String::new, |moving| {
         format!("to {}, {}", moving.to, word(moving.step().as_str_name()))
     })
 }
 
-/// What one change made of a shard, on one line.
+/// Describes one change to a shard, on one line.
 pub fn difference(before: &Shard, after: &Shard) -> String {
     let mut parts = Vec::new();
-    let nobody = |peer: &str| {
+    let or_none = |peer: &str| {
         if peer.is_empty() {
-            "nobody".to_owned()
+            "none".to_owned()
         } else {
             peer.to_owned()
         }
@@ -56,13 +56,13 @@ pub fn difference(before: &Shard, after: &Shard) -> String {
         parts.push(format!("{} -> {}", word(before), word(after)));
     }
     if before.owner != after.owner {
-        parts.push(format!("owner {} -> {}", nobody(&before.owner), nobody(&after.owner)));
+        parts.push(format!("owner {} -> {}", or_none(&before.owner), or_none(&after.owner)));
     }
     if before.moving != after.moving && after.moving.is_some() {
         parts.push(moving(after));
     }
     if before.replicas != after.replicas {
-        let listed = |shard: &Shard| nobody(&shard.replicas.join(","));
+        let listed = |shard: &Shard| or_none(&shard.replicas.join(","));
         parts.push(format!("replicas {} -> {}", listed(before), listed(after)));
     }
     if before.token != after.token {
@@ -72,7 +72,7 @@ pub fn difference(before: &Shard, after: &Shard) -> String {
     parts.join(", ")
 }
 
-/// What there is to say of a shard that came, or was there when a watch began.
+/// Describes a shard that was added, or that existed when a watch began.
 pub fn standing(shard: &Shard) -> String {
     let word = word(shard.status().as_str_name());
     let owner = match shard.owner.as_str() {
@@ -175,10 +175,10 @@ impl Show for Shard {
     }
 }
 
-/// Nobody is what an operator looks for.
+/// Formats an owner. A missing owner is red, because operators look for it.
 fn owner(peer: &str) -> Text {
     match peer {
-        "" => Text::from("nobody").styled(style::RED),
+        "" => Text::from("none").styled(style::RED),
         peer => Text::new(peer),
     }
 }
@@ -218,7 +218,7 @@ impl Show for Entry {
                 asked if asked == self.actor => Text::new(asked),
                 asked => Text::new(&format!("{} for {asked}", self.actor)),
             },
-            passed(&self.previous_owner, shard.map(|shard| shard.owner.as_str())),
+            owner_change(&self.previous_owner, shard.map(|shard| shard.owner.as_str())),
             shard.map_or_else(
                 || Text::from("removed").styled(style::RED),
                 |shard| status(shard.status()),
@@ -255,12 +255,12 @@ fn reason(entry: &Entry) -> Text {
     parts.collect::<Vec<_>>().join("; ").into()
 }
 
-/// `p1 -> p2`, or only the owner where it is the one before.
-fn passed(before: &str, after: Option<&str>) -> Text {
+/// Formats an owner change as `p1 -> p2`, or only the owner if it is unchanged.
+fn owner_change(before: &str, after: Option<&str>) -> Text {
     match after {
         Some(after) if after == before => owner(after),
         Some(after) if before.is_empty() => owner(after),
-        Some("") => Text::from(format!("{before} -> nobody")).styled(style::RED),
+        Some("") => Text::from(format!("{before} -> none")).styled(style::RED),
         Some(after) => Text::from(format!("{before} -> {after}")),
         None => Text::new(before),
     }
@@ -278,7 +278,7 @@ impl Show for ShardChange {
     fn row(&self, _: Look) -> Vec<Text> {
         let side = |owner: &str, there: bool| match (owner, there) {
             (_, false) => Text::new(""),
-            ("", true) => Text::from("nobody").styled(style::RED),
+            ("", true) => Text::from("none").styled(style::RED),
             (owner, true) => Text::new(owner),
         };
         let (was, is) = (self.epoch_before > 0, self.epoch_after > 0);

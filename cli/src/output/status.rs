@@ -1,4 +1,4 @@
-//! The status screen: is it well, who leads, who lags, what is wrong.
+//! The status screen: health, leader, lag and alarms.
 
 use proto::v1::{Node, Status, node};
 
@@ -14,7 +14,7 @@ pub fn unhealthy(status: &Status) -> Option<(String, String)> {
     let seen_by = format!("as node {} sees it", status.answered_by);
     if !status.unhealthy_reason.is_empty() {
         let hint = format!(
-            "{}; ask another node with --endpoints to see whether this one is cut off",
+            "{}; query another node with --endpoints to see whether this one is cut off",
             status.unhealthy_hint
         );
         return Some((format!("{}, {seen_by}", status.unhealthy_reason), hint));
@@ -24,9 +24,9 @@ pub fn unhealthy(status: &Status) -> Option<(String, String)> {
     if !status.quorum {
         let (voters, needed) = (voters(status), status.voters_needed);
         reasons.push(match status.voters_reachable {
-            // Only a leader knows how many answer.
+            // Only the leader knows how many voters respond.
             0 => format!("no quorum ({needed} of {voters} voters are needed)"),
-            answer => format!("no quorum ({answer} of {voters} voters answer, {needed} are needed)"),
+            answer => format!("no quorum ({answer} of {voters} voters respond, {needed} are needed)"),
         });
     }
     if status.leader.is_none() {
@@ -34,13 +34,13 @@ pub fn unhealthy(status: &Status) -> Option<(String, String)> {
     }
     let few = (1..status.voters_needed).contains(&status.voters_reachable);
     let hint = match few {
-        true => "start the missing nodes; ask another node with --endpoints to see whether this one is cut off",
-        false => "ask another node with --endpoints to see whether this one is cut off",
+        true => "start the missing nodes; query another node with --endpoints to see whether this one is cut off",
+        false => "query another node with --endpoints to see whether this one is cut off",
     };
     (!reasons.is_empty()).then(|| (format!("{}, {seen_by}", reasons.join(" and ")), hint.to_owned()))
 }
 
-/// What is not as it should be while the mesh runs.
+/// Describes the problems of a mesh that still has quorum.
 fn degraded(status: &Status) -> Option<String> {
     let silent = status.alarms.iter().any(|alarm| alarm.name == alarms::MASS_SILENCE);
     let silent = silent.then(|| "too many peers are silent".to_owned());
@@ -53,7 +53,7 @@ fn degraded(status: &Status) -> Option<String> {
     (!reasons.is_empty()).then(|| format!("degraded: {}", reasons.join(", ")))
 }
 
-/// The voters that do not answer, while enough of the others do: the next one that dies may be one too many.
+/// Describes the unreachable voters while quorum holds. One more failure may lose quorum.
 fn missing(status: &Status) -> Option<String> {
     let gone = status
         .nodes
@@ -61,16 +61,16 @@ fn missing(status: &Status) -> Option<String> {
         .filter(|node| node.voter && node.role() == node::Role::Unreachable);
     let gone: Vec<String> = gone.map(|node| node.id.to_string()).collect();
     match gone.as_slice() {
-        // It is not known yet which.
+        // The unreachable voters are not identified yet.
         [] => (1..voters(status))
             .contains(&(status.voters_reachable as usize))
-            .then(|| format!("{} of {} voters answer", status.voters_reachable, voters(status))),
-        [one] => Some(format!("node {one} does not answer")),
-        several => Some(format!("nodes {} do not answer", several.join(", "))),
+            .then(|| format!("{} of {} voters respond", status.voters_reachable, voters(status))),
+        [one] => Some(format!("node {one} does not respond")),
+        several => Some(format!("nodes {} do not respond", several.join(", "))),
     }
 }
 
-/// A voter that is being rebuilt, and how far that is: until it is done the node has no vote.
+/// Describes the progress of a voter that is being rebuilt. It cannot vote until the rebuild is done.
 fn rebuilt(node: &Node) -> Option<String> {
     let is_there = node.voter && node.role() != node::Role::Unreachable;
     let rebuild = node.rebuild.as_ref().filter(|_| is_there)?;
@@ -83,18 +83,18 @@ fn rebuilt(node: &Node) -> Option<String> {
     Some(format!("node {} is being rebuilt{progress}", node.id))
 }
 
-/// How much of a snapshot was sent to a node that is being sent one.
+/// Returns the progress of a snapshot transfer to the node, if one is running.
 fn snapshot_percent(node: &Node) -> Option<u64> {
     let rebuild = node.rebuild.as_ref().filter(|rebuild| !rebuild.installed)?;
     let percent = rebuild
         .sent_bytes
         .saturating_mul(100)
         .checked_div(rebuild.total_bytes)?;
-    // The size is an estimate: the last percent is sent when all is.
+    // The size is an estimate, so stay below 100 % until the snapshot is installed.
     Some(percent.min(99))
 }
 
-/// The shards that nobody serves, or perhaps nobody. Those that are disabled are meant to be so.
+/// Describes the shards that have no owner or a silent one. Disabled shards are intentional and not counted.
 fn unserved(status: &Status) -> Option<String> {
     let shards = status.shards?;
     let without = (shards.unowned > 0).then(|| format!("{} shards without an owner", shards.unowned));
@@ -107,7 +107,7 @@ fn voters(status: &Status) -> usize {
     status.nodes.iter().filter(|node| node.voter).count()
 }
 
-/// The whole screen. A warning comes with the node that has it. `over`: the protocol that the answer came over.
+/// Lays out the whole screen. Each warning is paired with its node. `over` is the protocol of the response.
 pub fn screen(status: &Status, warnings: &[(u64, String)], over: &str, look: Look) -> String {
     let besides = match (status.alarms.is_empty(), warnings.is_empty()) {
         (false, _) => ", with alarms",
@@ -181,18 +181,18 @@ fn summary(status: &Status, over: &str, look: Look) -> Vec<(&'static str, Text)>
     };
     let voters = voters(status);
     let quorum = match (status.quorum, status.voters_reachable) {
-        // A follower hears of its leader alone.
+        // A follower has contact only with its leader.
         (false, 0) => format!(
-            "none that is heard of; {} of {voters} voters are needed",
+            "no contact with a leader; {} of {voters} voters are needed",
             status.voters_needed
         ),
-        (true, 0) => format!("a leader is heard of; how many of {voters} voters answer, it alone knows"),
+        (true, 0) => format!("in contact with the leader; only it knows how many of {voters} voters respond"),
         (false, answer) if answer >= status.voters_needed => {
             let causes = status.nodes.iter().filter_map(rebuilt);
-            let verdict = format!("none: nothing can be committed, although {answer} of {voters} voters answer");
+            let verdict = format!("none: nothing can be committed, although {answer} of {voters} voters respond");
             std::iter::once(verdict).chain(causes).collect::<Vec<_>>().join("; ")
         }
-        (_, answer) => format!("{answer} of {voters} voters answer, {} needed", status.voters_needed),
+        (_, answer) => format!("{answer} of {voters} voters respond, {} needed", status.voters_needed),
     };
     let quorum = Text::from(quorum).styled(if status.quorum { style::GREEN } else { style::RED });
     let alarms = match status.alarms.len() {
@@ -218,11 +218,11 @@ fn summary(status: &Status, over: &str, look: Look) -> Vec<(&'static str, Text)>
         lines.insert(0, ("role", cluster_role(status)));
     }
     if look.wide {
-        lines.push(("asked over", Text::new(over)));
+        lines.push(("transport", Text::new(over)));
     }
     if look.wide && status.certificate_expires_at.is_some() {
         lines.push((
-            "its certificates end",
+            "certificates expire",
             since(status.certificate_expires_at.as_ref(), look),
         ));
     }
@@ -248,7 +248,7 @@ fn peers(status: &Status) -> Text {
     ];
     let by_health = status.peers_by_health.unwrap_or_default();
     let late = by_health.suspect.saturating_add(by_health.dead);
-    // Where no peer speaks at all, they need not.
+    // If no peer sends heartbeats, the mesh does not use them and silence is normal.
     let never_heard = match by_health.alive.saturating_add(late) {
         0 => 0,
         _ => by_health.unknown,
@@ -269,7 +269,7 @@ fn peers(status: &Status) -> Text {
     }
 }
 
-/// `96: 95 active, 1 disabled; 40 owned by silent peers: mesh presence list`; none where an older node does not say.
+/// Returns `96: 95 active, 1 disabled; 40 owned by silent peers: mesh presence list`, or `None` for an older node.
 fn shards(status: &Status) -> Option<Text> {
     let shards = status.shards?;
     let by_status = [
@@ -289,7 +289,7 @@ fn shards(status: &Status) -> Option<Text> {
     Some(if is_well { text } else { text.styled(style::YELLOW) })
 }
 
-/// How many there are in all, and of each kind that there is.
+/// Formats the total, followed by the count of each kind.
 fn counted(kinds: &[(u32, &str)]) -> String {
     let total = kinds
         .iter()
@@ -300,7 +300,7 @@ fn counted(kinds: &[(u32, &str)]) -> String {
     }
 }
 
-/// `3 active, 1 cordoned`: those that there are.
+/// Formats the non-zero counts: `3 active, 1 cordoned`.
 fn listed(kinds: &[(u32, &str)]) -> String {
     let there = kinds.iter().filter(|(count, _)| *count > 0);
     let parts: Vec<String> = there.map(|(count, kind)| format!("{count} {kind}")).collect();

@@ -1,19 +1,19 @@
-//! Colours. Only ever applied where the stream is a terminal that wants them.
+//! Colours. They are applied only on a terminal that allows them.
 
 use anstyle::{AnsiColor, Style};
 
-/// What is wrong.
+/// Errors and failures.
 pub const RED: Style = AnsiColor::Red.on_default().bold();
-/// What is well.
+/// Healthy states and success.
 pub const GREEN: Style = AnsiColor::Green.on_default();
-/// What is held back or needs a look.
+/// States that are blocked or need attention.
 pub const YELLOW: Style = AnsiColor::Yellow.on_default();
-/// What is under way.
+/// Work in progress.
 pub const CYAN: Style = AnsiColor::Cyan.on_default();
-/// What is done with.
+/// Finished or inactive states.
 pub const DIM: Style = Style::new().dimmed();
 
-/// `text` in `style`, where `colour`.
+/// Returns `text` in `style` if `colour` is true, otherwise plain.
 pub fn paint(colour: bool, style: Style, text: &str) -> String {
     if colour {
         format!("{style}{text}{style:#}")

@@ -1,4 +1,4 @@
-//! Tables and lists of details, without frames: columns that `awk` can read as well as people.
+//! Borderless tables and detail lists, readable by people and by `awk`.
 
 mod fit;
 
@@ -10,7 +10,7 @@ use comfy_table::{Cell, ContentArrangement, Table, presets};
 use self::fit::Layout;
 use super::{Look, clean, style::paint};
 
-/// Text with a style, kept apart until it is known whether colour is wanted.
+/// Text and its style. The style is applied only if colour is enabled.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Text {
     text: String,
@@ -18,7 +18,7 @@ pub struct Text {
 }
 
 impl Text {
-    /// Text of the mesh: made safe for a terminal, `-` where it is empty.
+    /// Creates a cell that is safe for a terminal. Empty text becomes `-`.
     pub fn new(text: &str) -> Self {
         let text = if text.is_empty() {
             Cow::Borrowed("-")
@@ -31,14 +31,14 @@ impl Text {
         }
     }
 
-    /// The same text in `style`.
+    /// Sets the style.
     #[must_use]
     pub fn styled(mut self, style: Style) -> Self {
         self.style = Some(style);
         self
     }
 
-    /// The text with colour where `colour`.
+    /// Returns the text, styled if `colour` is true.
     pub fn paint(&self, colour: bool) -> String {
         match self.style {
             Some(style) => paint(colour, style, &self.text),
@@ -46,7 +46,7 @@ impl Text {
         }
     }
 
-    /// How many columns of a terminal it takes.
+    /// Returns the width in terminal columns.
     pub fn width(&self) -> usize {
         display_width(&self.text)
     }
@@ -67,7 +67,7 @@ impl Text {
         }
     }
 
-    /// True where there is nothing to say.
+    /// Returns true if the cell is empty.
     pub fn is_absent(&self) -> bool {
         self.text == "-"
     }
@@ -89,7 +89,7 @@ fn display_width(text: &str) -> usize {
     widths.into_iter().map(usize::from).sum()
 }
 
-/// A header and rows, aligned. Every line ends with a line end and without blanks.
+/// Lays out a header and rows. Every line ends with a newline and has no trailing spaces.
 pub fn rows(header: &[&str], rows: impl IntoIterator<Item = Vec<Text>>, look: Look) -> String {
     Pages::default().next(header, rows, look)
 }
@@ -176,7 +176,7 @@ fn plain() -> Table {
     table
 }
 
-/// Lays the table out without colour, then paints: escapes must not count as width.
+/// Lays out the table first and colours it afterwards, so that escape sequences do not count as width.
 fn finish(table: &mut Table, rows: &[Vec<Text>], header_lines: usize, colour: bool) -> String {
     for column in table.column_iter_mut() {
         column.set_padding((0, 2));
@@ -193,7 +193,7 @@ fn finish(table: &mut Table, rows: &[Vec<Text>], header_lines: usize, colour: bo
     out
 }
 
-/// Paints each styled cell where it stands in the line. Cells come in order, so each is looked for behind the last.
+/// Colours each styled cell in a line. Cells are in order, so each search starts after the previous cell.
 fn paint_line(line: &str, cells: &[Text]) -> String {
     let mut out = String::with_capacity(line.len() + 16);
     let mut rest = line;
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn columns_stay_where_they_were_on_the_page_before() {
+    fn column_widths_carry_over_to_the_next_page() {
         let mut pages = Pages::default();
         let row = |id: &str| vec![vec![Text::new(id), Text::new("active")]];
         pages.next(&["id", "status"], row("a-long-one"), LOOK);

@@ -13,13 +13,13 @@ pub fn shown(time: Option<&ProtoTimestamp>, look: Look) -> String {
     }
 }
 
-/// RFC 3339 in UTC; `-` where there is none or it cannot be shown.
+/// Formats a time as RFC 3339 in UTC, or `-` if it is absent or invalid.
 pub fn rfc3339(time: Option<&ProtoTimestamp>) -> String {
     time.and_then(convert)
         .map_or_else(|| "-".to_owned(), |time| time.to_string())
 }
 
-/// How long ago: `3s ago`, `5m ago`, `in 2m` where clocks disagree; `-` where there is none.
+/// Formats a relative time: `3s ago`, `5m ago`, `in 2m`, or `-` if it is absent.
 pub fn relative(time: Option<&ProtoTimestamp>, now: Timestamp) -> String {
     let Some(time) = time.and_then(convert) else {
         return "-".to_owned();
@@ -32,7 +32,8 @@ pub fn relative(time: Option<&ProtoTimestamp>, now: Timestamp) -> String {
     }
 }
 
-/// The time of day in UTC, and before it the day unless that is today: for lines that stay on the screen while time goes on.
+/// Formats the UTC time of day, with the date unless it is today. Suits lines that stay on screen, where a relative
+/// time goes stale.
 pub fn clock(time: Option<&ProtoTimestamp>, now: Timestamp) -> String {
     let Some(time) = time.and_then(convert) else {
         return "-".to_owned();
@@ -44,7 +45,7 @@ pub fn clock(time: Option<&ProtoTimestamp>, now: Timestamp) -> String {
     time.strftime(format).to_string()
 }
 
-/// The largest unit that fits, whole: `90s` is `1m`.
+/// Formats a duration in its largest whole unit: `90s` is `1m`.
 pub fn span(seconds: u64) -> String {
     match seconds {
         0..=59 => format!("{seconds}s"),

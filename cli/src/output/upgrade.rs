@@ -1,4 +1,4 @@
-//! How far an upgrade is.
+//! The progress of an upgrade.
 
 use proto::v1::Upgrade;
 
@@ -12,7 +12,7 @@ pub fn name(level: u32) -> String {
     format!("level/{level}\n")
 }
 
-/// The level in force, what each node runs, and what is in the way of raising it.
+/// Lays out the current feature level, each node's release, and the blockers of an upgrade.
 pub fn screen(upgrade: &Upgrade, look: Look) -> String {
     let highest = upgrade.nodes.iter().map(|node| node.feature_level).max();
     let next = match highest {
@@ -20,7 +20,7 @@ pub fn screen(upgrade: &Upgrade, look: Look) -> String {
             Text::from(format!("`mesh upgrade finalize` raises it to {highest}")).styled(style::GREEN)
         }
         Some(highest) if highest > upgrade.feature_level => {
-            Text::from(format!("{highest}, when every node can follow it")).styled(style::YELLOW)
+            Text::from(format!("{highest}, once every node supports it")).styled(style::YELLOW)
         }
         Some(_) | None => Text::new("nothing to finalize"),
     };

@@ -1,4 +1,4 @@
-//! What a watch brings, a line for each record: columns that only ever get wider, since what comes is not known yet.
+//! Watch events, one line per record. Columns never shrink, because later events are not known yet.
 
 use prost::{Message, Name};
 use proto::v1::{
@@ -18,7 +18,7 @@ use super::{
 };
 use crate::failure::Failure;
 
-/// Lines whose columns line up as far as that can be known.
+/// A table of watch events, aligned as far as the events so far allow.
 pub struct Lines {
     columns: &'static [&'static str],
     pages: Pages,
@@ -30,12 +30,12 @@ const TRAIL: &[&str] = &[
 ];
 
 impl Lines {
-    /// For changes of records.
+    /// Creates the table for record changes.
     pub fn of_records() -> Self {
         Self::new(RECORDS, &[8, 8, 8, 16, 12, 16, 0])
     }
 
-    /// For the audit trail.
+    /// Creates the table for audit records.
     pub fn of_trail() -> Self {
         Self::new(TRAIL, &[8, 8, 12, 16, 16, 8, 8, 0])
     }
@@ -47,13 +47,13 @@ impl Lines {
         }
     }
 
-    /// The lines of a message of a watch on records.
+    /// Returns the lines for one message of a record watch.
     pub fn records(&mut self, message: &WatchMessage, look: Look) -> Result<String, Failure> {
         let revision = message.revision;
         let rows = match &message.message {
             Some(Part::Snapshot(snapshot)) => {
                 let items = snapshot.items.iter().filter_map(|item| item.record.as_ref());
-                items.map(|item| there(revision, item, look)).collect()
+                items.map(|item| snapshot_row(revision, item, look)).collect()
             }
             Some(Part::Unit(unit)) => {
                 let changes = unit.changes.iter();
@@ -64,7 +64,7 @@ impl Lines {
         Ok(self.lines(rows?, look))
     }
 
-    /// The line of an entry of the audit trail.
+    /// Returns the line for one audit record.
     pub fn trail(&mut self, record: &AuditRecord, look: Look) -> String {
         let cells = [
             record.revision.into(),
@@ -79,7 +79,7 @@ impl Lines {
         self.lines(vec![cells], look)
     }
 
-    /// What comes together is measured together, so that the header stands above it.
+    /// Lays out rows together, so that they align with the header.
     fn lines<const N: usize>(&mut self, rows: Vec<[Text; N]>, look: Look) -> String {
         if rows.is_empty() {
             return String::new();
@@ -88,16 +88,16 @@ impl Lines {
     }
 }
 
-/// What a watch begins with.
-fn there(revision: u64, item: &Record, look: Look) -> Result<[Text; 7], Failure> {
+/// Returns the row for a record of the initial snapshot.
+fn snapshot_row(revision: u64, item: &Record, look: Look) -> Result<[Text; 7], Failure> {
     Ok([
         revision.into(),
         Text::new(""),
-        Text::from("there").styled(style::CYAN),
+        Text::from("existing").styled(style::CYAN),
         Text::new(&name_of(item)),
         Text::new(""),
         Text::new(""),
-        Text::new(&what(None, Some(item), look)?),
+        Text::new(&describe_change(None, Some(item), look)?),
     ])
 }
 
@@ -116,7 +116,7 @@ fn row(revision: u64, unit: &Unit, change: &Change, look: Look) -> Result<[Text;
         Text::new(&format!("{}/{}", change.kind, change.id)),
         Text::new(&unit.actor),
         Text::new(&unit.action),
-        Text::new(&what(before, after, look)?),
+        Text::new(&describe_change(before, after, look)?),
     ])
 }
 
@@ -148,8 +148,8 @@ pub fn name_of(record: &Record) -> String {
     }
 }
 
-/// What differs, on one line; of a record that came or went only what says most.
-fn what(before: Option<&Record>, after: Option<&Record>, look: Look) -> Result<String, Failure> {
+/// Describes a change on one line. For an added or removed record it gives only the status.
+fn describe_change(before: Option<&Record>, after: Option<&Record>, look: Look) -> Result<String, Failure> {
     match (before, after) {
         (Some(Record::Peer(before)), Some(Record::Peer(after))) => differences(before, after),
         (Some(Record::Operation(before)), Some(Record::Operation(after))) => Ok(progress(before, after)),
@@ -180,7 +180,7 @@ fn what(before: Option<&Record>, after: Option<&Record>, look: Look) -> Result<S
     }
 }
 
-/// How far an operation is: its state, or the step that it is at, and what it waits for.
+/// Describes an operation's progress: its state change, its step, and what it waits for.
 fn progress(before: &Operation, after: &Operation) -> String {
     let mut parts = Vec::new();
     if before.state != after.state {
@@ -227,9 +227,9 @@ mod tests {
 
     use super::*;
 
-    /// The columns of what comes together stand below their names, however long an id is.
+    /// The rows of one message align with the header, however long an id is.
     #[test]
-    fn the_header_stands_above_what_comes_first() {
+    fn header_aligns_with_the_first_rows() {
         let item = |id: &str| audit_record::Record {
             record: Some(Record::Operation(Operation {
                 id: id.to_owned(),

@@ -1,4 +1,4 @@
-//! Alarms: how they look, and what is asked of the mesh to take one down.
+//! Alarms: their output, and the request that disarms one.
 
 use proto::v1::{Alarm, DisarmAlarmRequest, ListAlarmsResponse, Status, node::Rebuild, status};
 
@@ -27,7 +27,7 @@ fn node() -> Fake {
 }
 
 #[tokio::test]
-async fn every_format_of_the_list() {
+async fn list_matches_goldens_in_every_format() {
     let node = node();
     for format in ["table", "wide", "json", "yaml", "jsonl", "name"] {
         let ran = mesh(&node, &format!("alarms list -o {format}")).await;
@@ -37,7 +37,7 @@ async fn every_format_of_the_list() {
 }
 
 #[tokio::test]
-async fn no_alarms_are_said_to_people_and_listed_to_programs() {
+async fn empty_alarm_list_prints_a_note_only_in_tables() {
     let node = Fake::default();
     node.says("ListAlarms", [Reply::ok(&ListAlarmsResponse::default())]);
     let ran = mesh(&node, "alarms list").await;
@@ -48,9 +48,9 @@ async fn no_alarms_are_said_to_people_and_listed_to_programs() {
     assert_eq!(shown, proto::json::to_value(&ListAlarmsResponse::default()).unwrap());
 }
 
-/// The mesh runs, and what it is for does not: it is not called healthy, whatever consensus says.
+/// The control plane is up but the data plane may be down, so the status is not healthy despite a quorum.
 #[tokio::test]
-async fn too_many_silent_peers_are_the_first_thing_that_is_said() {
+async fn mass_silence_marks_the_status_degraded() {
     let silence = Alarm {
         name: "MASS_SILENCE".into(),
         node: 0,
@@ -133,12 +133,12 @@ async fn status_says_that_nothing_commits_if_an_answering_voter_cannot_count() {
     let server = Fake::default();
     server.says("GetStatus", [Reply::ok(&status)]);
     let ran = mesh(&server, "status").await;
-    let line = "none: nothing can be committed, although 2 of 3 voters answer; node 2 is being rebuilt";
+    let line = "none: nothing can be committed, although 2 of 3 voters respond; node 2 is being rebuilt";
     assert!(ran.exit == 1 && ran.out.contains(line), "{}", ran.out);
 }
 
 #[tokio::test]
-async fn disarming_says_which_and_why() {
+async fn disarm_sends_node_name_and_reason() {
     let node = node();
     let ran = mesh(&node, "alarms disarm 3 nospace --reason grown --ticket OPS-9").await;
     assert_eq!(

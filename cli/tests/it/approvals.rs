@@ -1,4 +1,4 @@
-//! Requests for approval: how they look, what is asked of the mesh, and how a change that waits is answered.
+//! Approval requests: their output, the requests sent, and the output of a change that waits for approval.
 
 use proto::v1::{
     Approval, ApproveApprovalRequest, ListApprovalsRequest, ListApprovalsResponse, Peer, Preview, Problem,
@@ -136,7 +136,7 @@ fn node() -> Fake {
 }
 
 #[tokio::test]
-async fn every_format_of_every_answer() {
+async fn output_matches_goldens_in_every_format() {
     let node = node();
     for (name, command) in [
         ("approvals-list", "approvals list"),
@@ -157,7 +157,7 @@ async fn every_format_of_every_answer() {
 }
 
 #[tokio::test]
-async fn what_ended_or_is_stale_or_half_agreed_says_so() {
+async fn stale_ended_and_partly_approved_requests_are_described() {
     let node = Fake::default();
     let stale = Approval {
         effects: vec![],
@@ -183,7 +183,7 @@ async fn what_ended_or_is_stale_or_half_agreed_says_so() {
 }
 
 #[tokio::test]
-async fn what_is_asked_is_what_was_typed() {
+async fn flags_are_sent_in_the_request() {
     let node = node();
     let list = "approvals list --status pending --target peer/p1 --requester alice --action peers.drain --limit 5";
     mesh(&node, list).await;
@@ -230,7 +230,7 @@ async fn what_is_asked_is_what_was_typed() {
 }
 
 #[tokio::test]
-async fn without_a_terminal_nothing_is_approved_unless_it_is_said() {
+async fn approve_needs_yes_without_a_terminal() {
     let node = node();
     let ran = mesh(&node, "approvals approve ap-1").await;
     assert_eq!(ran.exit, 6, "{}", ran.err);
@@ -242,7 +242,7 @@ async fn without_a_terminal_nothing_is_approved_unless_it_is_said() {
     assert!(node.asked().is_empty());
 }
 
-/// A change that waits is over for who asked: there is nothing to wait for yet.
+/// A change that waits for approval has no operation to wait for yet.
 #[tokio::test]
 async fn waiting_for_a_change_that_waits_for_approval_ends_at_once() {
     let node = node();
@@ -253,7 +253,7 @@ async fn waiting_for_a_change_that_waits_for_approval_ends_at_once() {
 }
 
 #[tokio::test]
-async fn a_dry_run_says_who_would_have_to_agree() {
+async fn dry_run_names_the_required_approvers() {
     let node = Fake::default();
     let peer = Peer {
         id: "p1".into(),
@@ -270,7 +270,7 @@ async fn a_dry_run_says_who_would_have_to_agree() {
     assert!(ran.out.contains("two admins"), "{}", ran.out);
 }
 
-/// At a terminal it shows what would change before it asks, and agrees to the version that was shown.
+/// At a terminal the command shows the effects before the prompt, and approves the version that was shown.
 #[tokio::test]
 async fn a_terminal_shows_what_is_approved_before_it_asks() {
     for (typed, exit) in [("y\n", 0), ("n\n", 1)] {
@@ -278,7 +278,7 @@ async fn a_terminal_shows_what_is_approved_before_it_asks() {
         let (ended, out) = on_terminal(&node, "approvals approve ap-1", typed).await;
         assert_eq!(ended, exit, "{out}");
         assert!(
-            out.contains("alice asks for peers.drain peer/peer-two, reason: new kernel, ticket: OPS-1"),
+            out.contains("alice requests peers.drain peer/peer-two, reason: new kernel, ticket: OPS-1"),
             "{out}"
         );
         assert!(
@@ -287,7 +287,7 @@ async fn a_terminal_shows_what_is_approved_before_it_asks() {
         );
         assert!(
             out.contains("drain peer\\u{7}"),
-            "what a terminal would act on is escaped: {out}"
+            "control characters are escaped: {out}"
         );
         let asked = node.asked();
         assert_eq!(asked.len(), if exit == 0 { 2 } else { 1 });
@@ -298,7 +298,7 @@ async fn a_terminal_shows_what_is_approved_before_it_asks() {
     }
 }
 
-/// Whoever is to agree sees every check of what they would agree to, as any dry run shows them.
+/// An approver sees every check, as in any other dry run.
 #[tokio::test]
 async fn a_dry_run_of_a_decision_shows_its_checks() {
     let node = Fake::default();

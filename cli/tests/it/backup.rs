@@ -1,4 +1,4 @@
-//! `mesh backup`: what is shown and sent, and that no half file is left behind.
+//! `mesh backup`: output, requests, and that no partial file is left behind.
 
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
 
@@ -12,7 +12,7 @@ use crate::{
     mesh, mesh_with,
 };
 
-/// A backup as it was written once.
+/// Returns the bytes of a stored backup.
 fn file() -> Vec<u8> {
     fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join("../statemachine/tests/golden/mesh.backup")).unwrap()
 }
@@ -23,7 +23,7 @@ fn node(data: Vec<u8>) -> Fake {
     fake
 }
 
-/// Without the directory that differs from run to run.
+/// Returns the output without the temporary directory, which differs between runs.
 fn plain(ran: &Ran, directory: &Path) -> String {
     shown(ran).replace(&format!("{}/", directory.display()), "")
 }
@@ -62,7 +62,7 @@ async fn save_and_verify_in_every_format() {
 }
 
 #[tokio::test]
-async fn what_is_not_whole_is_no_file() {
+async fn failed_save_leaves_no_file() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("mesh.backup");
     let save = format!("backup save {}", path.display());
@@ -98,14 +98,14 @@ async fn what_is_not_whole_is_no_file() {
         assert!(ran.err.contains(said), "{said}: {}", ran.err);
         assert!(files(directory.path()).is_empty(), "{:?}", files(directory.path()));
     }
-    // What an earlier one left that was killed is no hindrance.
+    // A partial file from a killed run does not block a new one.
     fs::write(directory.path().join("mesh.backup.part"), vec![7; 100_000]).unwrap();
     assert_eq!(mesh(&node(whole.clone()), &save).await.exit, 0);
     assert_eq!(fs::read(&path).unwrap(), whole);
 }
 
 #[tokio::test]
-async fn a_file_that_is_there_is_not_replaced_and_nobody_is_asked() {
+async fn existing_file_is_kept_and_no_request_is_sent() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("mesh.backup");
     fs::write(&path, "mine").unwrap();
@@ -118,7 +118,7 @@ async fn a_file_that_is_there_is_not_replaced_and_nobody_is_asked() {
     assert_eq!(ran.exit, 2, "{}", ran.err);
     assert!(fake.asked().is_empty());
     assert_eq!(fs::read(&path).unwrap(), b"mine");
-    // Another one that is writing it.
+    // Another process is writing the file.
     let part = fs::File::create(directory.path().join("other.part")).unwrap();
     part.lock().unwrap();
     let ran = mesh(&fake, &format!("backup save {}/other", directory.path().display())).await;
@@ -126,7 +126,7 @@ async fn a_file_that_is_there_is_not_replaced_and_nobody_is_asked() {
 }
 
 #[tokio::test]
-async fn damage_is_named() {
+async fn verify_reports_the_damage() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("bad.backup");
     let mut bad = file();

@@ -62,13 +62,13 @@ async fn interrupting_a_wait_detaches() {
     let err = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(130), "{err}");
     assert!(
-        err.contains("the operation goes on") && err.contains("mesh operations watch op1"),
+        err.contains("the operation continues") && err.contains("mesh operations watch op1"),
         "{err}"
     );
 }
 
 #[tokio::test]
-async fn a_reader_that_leaves_is_no_error() {
+async fn closed_pipe_is_not_an_error() {
     let script = format!("'{}' completions bash | head -n 1", env!("CARGO_BIN_EXE_mesh"));
     let output = Command::new("bash")
         .args(["-c", &format!("set -o pipefail; {script}")])
@@ -93,9 +93,9 @@ async fn no_colour_and_no_progress_without_a_terminal() {
     assert!(output.stderr.is_empty() && !output.stdout.contains(&0x1b));
 }
 
-/// `script` gives the command a terminal and types for us.
+/// `script` gives the command a terminal and supplies the input.
 #[tokio::test]
-async fn a_terminal_is_asked_and_its_answer_counts() {
+async fn prompt_at_a_terminal_accepts_only_yes() {
     for (typed, exit, drained) in [
         ("y\n", 0, true),
         ("yes\n", 0, true),

@@ -1,4 +1,4 @@
-//! `mesh clusters`, `mesh config`, `mesh history` and `mesh audit checkpoints`: what is shown, and what is sent.
+//! `mesh clusters`, `mesh config`, `mesh history` and `mesh audit checkpoints`: output and requests.
 
 use std::{fs::Permissions, os::unix::fs::PermissionsExt as _};
 
@@ -159,7 +159,7 @@ fn fake() -> Fake {
     fake
 }
 
-/// The history that a change lets go of.
+/// Returns the history that a change deletes.
 pub(crate) fn loss() -> HistoryLoss {
     HistoryLoss {
         revisions: 30,
@@ -170,7 +170,7 @@ pub(crate) fn loss() -> HistoryLoss {
     }
 }
 
-/// The request of the n-th call of a method.
+/// Returns the request of the n-th call of a method.
 fn request_of<M: prost::Message + Default>(fake: &Fake, method: &str, n: usize) -> M {
     let asked = fake.asked();
     asked
@@ -182,7 +182,7 @@ fn request_of<M: prost::Message + Default>(fake: &Fake, method: &str, n: usize) 
 }
 
 #[tokio::test]
-async fn every_format_of_every_answer() {
+async fn output_matches_goldens_in_every_format() {
     let fake = fake();
     for (name, command) in [
         ("clusters-list", "clusters list"),
@@ -246,7 +246,7 @@ async fn changes_and_dry_runs() {
 }
 
 #[tokio::test]
-async fn what_is_sent_is_what_was_said() {
+async fn flags_and_files_are_sent_in_the_request() {
     let fake = fake();
     fake.says("ApplyCluster", [Reply::at(&cluster("eu", cluster::State::Passive), 44)])
         .says(
@@ -273,7 +273,7 @@ async fn what_is_sent_is_what_was_said() {
     );
     assert_eq!(sent.replication_endpoints, ["h:1"]);
 
-    // A file stands for all of it, and for the ETag of what it was made from.
+    // A file supplies the whole descriptor and its ETag.
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("eu.json");
     std::fs::write(&file, mesh(&fake, "clusters get eu -o json").await.out).unwrap();
@@ -287,7 +287,7 @@ async fn what_is_sent_is_what_was_said() {
         ("eu", Some(10), "e41")
     );
     assert_eq!(sent.owners, cluster("eu", cluster::State::Passive).owners);
-    assert_eq!(sent.ticket, "", "that of this change, not of the last one");
+    assert_eq!(sent.ticket, "", "the previous change's ticket is not reused");
 
     mesh(&fake, "clusters promote eu --confirm eu").await;
     let sent: PromoteClusterRequest = request_of(&fake, "PromoteCluster", 0);
@@ -328,7 +328,7 @@ async fn change_that_deletes_history_needs_yes_without_a_terminal() {
 }
 
 #[tokio::test]
-async fn checkpoints_are_kept_in_a_file_that_verify_takes() {
+async fn checkpoints_file_is_readable_by_verify() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("checkpoints.json");
     // An auditor reads the file, which is written anew each day.

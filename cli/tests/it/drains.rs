@@ -1,4 +1,4 @@
-//! Dry runs with their checks, drains on terms and of several peers, and what is asked before them.
+//! Dry runs and their checks, drain options, drains of several peers, and their prompts.
 
 use prost::Message as _;
 use proto::v1::{
@@ -47,7 +47,7 @@ fn checks(verdicts: &[Verdict]) -> Vec<Check> {
     rules.into_iter().zip(verdicts).map(one).collect()
 }
 
-/// A dry run's answer with its preview.
+/// Returns a dry run's response with its preview.
 pub(crate) fn previewed(message: &impl prost::Message, preview: &Preview) -> Reply {
     let Reply::Message(bytes, mut metadata) = Reply::at(message, 43) else {
         panic!()
@@ -197,12 +197,12 @@ async fn drains_of_several_in_every_format() {
 }
 
 #[tokio::test]
-async fn terms_are_sent_as_they_were_said() {
+async fn drain_options_are_sent_in_the_request() {
     let node = Fake::default();
     node.says("DrainPeer", [Reply::at(&draining(), 43)])
         .says("DrainPeers", [Reply::at(&waiting(), 43)]);
     let line = "peers drain p1 --deadline 1m30s --force --confirm p1 --reason why";
-    assert_eq!(mesh(&node, line).await.exit, 0, "who names it needs no yes");
+    assert_eq!(mesh(&node, line).await.exit, 0, "--confirm replaces --yes");
     let line = "peers drain -l zone=a --at-once 4 --deadline 2s --yes --ticket T-1";
     assert_eq!(mesh(&node, line).await.exit, 0);
     let asked = node.asked();
@@ -217,12 +217,12 @@ async fn terms_are_sent_as_they_were_said() {
         (4, "zone=a", "T-1")
     );
     assert_eq!((several.deadline.unwrap().seconds, several.force), (2, false));
-    assert_eq!(asked.len(), 2, "--yes looks at nothing first");
+    assert_eq!(asked.len(), 2, "--yes sends no dry run first");
     assert_eq!(several.idempotency_key.len(), 26);
 }
 
 #[tokio::test]
-async fn a_selector_goes_on_where_one_is_refused() {
+async fn selector_continues_after_a_rejected_peer() {
     let node = Fake::default();
     let peers = ListPeersResponse {
         items: records::peers(),
@@ -254,8 +254,8 @@ async fn a_selector_goes_on_where_one_is_refused() {
         .filter(|asked| asked.method == "CordonPeer")
         .map(|asked| asked.message::<CordonPeerRequest>().idempotency_key)
         .collect();
-    assert_eq!(keys.len(), records::peers().len(), "each is asked for");
-    assert!(keys.windows(2).all(|pair| pair[0] != pair[1]), "under a key of its own");
+    assert_eq!(keys.len(), records::peers().len(), "one request per peer");
+    assert!(keys.windows(2).all(|pair| pair[0] != pair[1]), "each request has its own key");
     for line in [
         "peers cordon -l zone=a --if-match e1",
         "peers uncordon -l zone=a --idempotency-key k",
@@ -265,7 +265,7 @@ async fn a_selector_goes_on_where_one_is_refused() {
     }
 }
 
-/// Which and how many peers it is about is shown before it is asked; what was shown is what is asked for.
+/// The prompt lists the selected peers, and the request names exactly those.
 #[tokio::test]
 async fn a_terminal_shows_which_peers_before_it_asks() {
     for (typed, exit) in [("y\n", 0), ("n\n", 1)] {

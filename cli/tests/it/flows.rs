@@ -1,4 +1,4 @@
-//! What commands ask of the mesh, and what they do with the answers.
+//! The requests that commands send, and their handling of the responses.
 
 use std::{ffi::OsString, io, os::unix::ffi::OsStringExt as _};
 
@@ -58,11 +58,11 @@ async fn drain_and_deregister_refuse_without_a_terminal() {
             ran.err
         );
     }
-    assert!(node.asked().is_empty(), "nothing was asked of the mesh");
+    assert!(node.asked().is_empty(), "no request was sent");
 }
 
 #[tokio::test]
-async fn the_others_never_ask_and_accept_yes() {
+async fn other_peer_commands_never_prompt_and_accept_yes() {
     let node = Fake::default();
     for method in ["CordonPeer", "UncordonPeer", "UndrainPeer", "PatchPeer", "RegisterPeer"] {
         node.says(method, [Reply::at(&peer(Status::Active), 9)]);
@@ -123,7 +123,7 @@ async fn drain_waits_for_its_operation() {
 }
 
 #[tokio::test]
-async fn waiting_has_an_end_and_says_how_to_resume() {
+async fn wait_times_out_with_a_resume_hint() {
     let node = Fake::default();
     node.says("DrainPeer", [Reply::at(&peer(Status::Draining), 9)]);
     node.says("GetOperation", [Reply::ok(&operation(2, State::Running))]);
@@ -182,7 +182,7 @@ async fn watch_prints_every_version() {
 }
 
 #[tokio::test]
-async fn cancel_answers_the_operation() {
+async fn cancel_prints_the_operation() {
     let node = Fake::default();
     node.says("CancelOperation", [Reply::ok(&operation(3, State::Cancelled))]);
     let ran = mesh(&node, "operations cancel op1 --reason mistake").await;
@@ -263,7 +263,7 @@ async fn register_and_label_send_what_was_written() {
     assert_eq!(without_key(node.asked()[3].message()), expected);
 }
 
-/// A request but for the key that its sender has made up.
+/// Returns a request without its generated idempotency key.
 fn without_key(request: PatchPeerRequest) -> PatchPeerRequest {
     PatchPeerRequest {
         idempotency_key: String::new(),
@@ -288,7 +288,7 @@ async fn lists_follow_their_pages() {
     )
     .await;
     assert_eq!((ran.exit, ran.out.as_str()), (0, "peer/p1\npeer/peer-two\n"));
-    let asked: Vec<ListPeersRequest> = node.asked().iter().map(crate::fake::Asked::message).collect();
+    let asked: Vec<ListPeersRequest> = node.asked().iter().map(crate::fake::RecordedRequest::message).collect();
     assert_eq!(
         (asked[0].cursor.as_str(), asked[1].cursor.as_str(), asked[0].limit),
         ("", "c1", 1_000)
@@ -418,7 +418,7 @@ async fn conditions_and_dry_runs_reach_the_server() {
             .filter(|asked| asked.method == "CordonPeer")
             .all(|asked| asked.message::<CordonPeerRequest>().dry_run)
     );
-    // A dry run of an act that asks does not ask.
+    // A dry run never prompts.
     node.says("DrainPeer", [Reply::at(&peer(Status::Draining), 9)]);
     assert_eq!(mesh(&node, "peers drain p1 --dry-run --wait").await.exit, 0);
 }
@@ -468,9 +468,9 @@ async fn control_characters_are_not_sent() {
     assert_eq!(mesh(&node, "peers cordon p1 --reason=grün,日本").await.exit, 0);
 }
 
-/// Whatever the server says, no character of it makes the terminal do anything.
+/// No character in a server's response can control the terminal.
 #[tokio::test]
-async fn what_a_server_says_is_shown_and_not_obeyed() {
+async fn control_characters_from_the_server_are_escaped() {
     let evil = "x\u{1b}[2J\u{7}\u{7f}\u{9b}31m\u{202e}\u{2066}\u{200f}\u{61c}y";
     let node = Fake::default();
     let mut listed = records::peers().remove(0);
@@ -505,14 +505,14 @@ async fn what_a_server_says_is_shown_and_not_obeyed() {
         "peers cordon p1",
     ] {
         for format in ["table", "wide", "json", "jsonl", "yaml", "name"] {
-            // Without an end where all pages are followed.
+            // Formats that follow all pages would never end.
             if line == "peers list" && !matches!(format, "json" | "yaml") {
                 continue;
             }
             let ran = mesh(&node, &format!("{line} -o {format}")).await;
             let said = format!("{}{}", ran.out, ran.err);
             assert!(!said.is_empty());
-            // YAML escapes control characters; direction is left to whoever reads it.
+            // YAML escapes control characters, but not bidirectional overrides.
             let acts = |character: &char| match format {
                 "yaml" => character.is_control(),
                 _ => meshkit_cli::output::is_unsafe(*character),
@@ -527,7 +527,7 @@ async fn what_a_server_says_is_shown_and_not_obeyed() {
 }
 
 #[tokio::test]
-async fn empty_pages_are_followed_to_their_end_and_never_in_a_circle() {
+async fn paging_follows_empty_pages_and_detects_cursor_cycles() {
     let page = |next: &str, items| {
         Reply::ok(&proto::v1::ListAuditRecordsResponse {
             items,
@@ -547,13 +547,13 @@ async fn empty_pages_are_followed_to_their_end_and_never_in_a_circle() {
             page("", last),
         ],
     );
-    let ran = mesh(&node, "audit list --actor nobody -o name").await;
+    let ran = mesh(&node, "audit list --actor zoe -o name").await;
     let pages = node.requests::<ListAuditRecordsRequest>("ListAuditRecords");
     assert_eq!((ran.exit, ran.out.lines().count(), pages.len()), (0, count, 4));
 
     let node = Fake::default();
     node.says("ListAuditRecords", [page("c1", vec![]), page("", vec![])]);
-    let ran = mesh(&node, "audit list --actor nobody").await;
+    let ran = mesh(&node, "audit list --actor zoe").await;
     assert_eq!(
         (ran.exit, ran.out.as_str(), ran.err.as_str()),
         (0, "", "nothing found\n")
@@ -561,11 +561,11 @@ async fn empty_pages_are_followed_to_their_end_and_never_in_a_circle() {
 
     let node = Fake::default();
     node.says("ListAuditRecords", [page("c1", vec![])]);
-    let ran = mesh(&node, "audit list --actor nobody").await;
+    let ran = mesh(&node, "audit list --actor zoe").await;
     assert_eq!((ran.exit, node.asked().len()), (3, 2), "{}", ran.err);
-    assert!(ran.err.contains("leads back to one before it"), "{}", ran.err);
+    assert!(ran.err.contains("the node repeated a cursor"), "{}", ran.err);
 
-    // A circle of two, where all pages are read before anything is shown.
+    // A cycle of two cursors, in a command that reads all pages before it prints.
     let node = Fake::default();
     let page = |next: &str| {
         Reply::ok(&proto::v1::ListShardsResponse {
@@ -576,7 +576,7 @@ async fn empty_pages_are_followed_to_their_end_and_never_in_a_circle() {
     node.says("ListShards", [page("c1"), page("c2"), page("c1")]);
     let ran = mesh(&node, "shards list --summary").await;
     assert_eq!((ran.exit, node.asked().len()), (3, 3), "{}", ran.err);
-    assert!(ran.err.contains("leads back to one before it"), "{}", ran.err);
+    assert!(ran.err.contains("the node repeated a cursor"), "{}", ran.err);
 }
 
 #[tokio::test]

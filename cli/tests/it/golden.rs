@@ -1,4 +1,4 @@
-//! What is printed, byte by byte. `UPDATE_GOLDEN=1` writes the files anew; the diff is for review.
+//! Compares output with golden files, byte by byte. `UPDATE_GOLDEN=1` rewrites the files; review the diff.
 
 use std::path::PathBuf;
 
@@ -22,11 +22,11 @@ pub(crate) fn check(name: &str, found: &str) {
     let golden = std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
     assert_eq!(
         found, golden,
-        "\n{name} differs; if that is meant, run the tests with UPDATE_GOLDEN=1\n"
+        "\n{name} differs; if that is intended, run the tests with UPDATE_GOLDEN=1\n"
     );
 }
 
-/// Exit code and both streams in one text.
+/// Returns the exit code and both streams as one text.
 pub(crate) fn shown(ran: &Ran) -> String {
     let mut text = ran.out.clone();
     if !ran.err.is_empty() {
@@ -73,7 +73,7 @@ fn node() -> Fake {
 }
 
 #[tokio::test]
-async fn every_format_of_every_answer() {
+async fn output_matches_goldens_in_every_format() {
     let node = node();
     let commands = [
         ("peers-list", "peers list"),
@@ -93,7 +93,7 @@ async fn every_format_of_every_answer() {
     }
 }
 
-/// `-o json` is a promise: the contract's JSON form of the response, nothing added, nothing left out.
+/// `-o json` must print exactly the contract's JSON form of the response.
 #[tokio::test]
 async fn json_is_the_response_unchanged() {
     let node = node();
@@ -127,7 +127,7 @@ async fn an_unhealthy_mesh_exits_1_and_says_why() {
 }
 
 #[tokio::test]
-async fn errors_for_people_and_for_programs() {
+async fn errors_match_goldens_as_text_and_json() {
     let node = Fake::default();
     let problem = Problem {
         code: "etag_mismatch".into(),
@@ -155,7 +155,7 @@ async fn errors_for_people_and_for_programs() {
 }
 
 #[tokio::test]
-async fn mutations_say_what_they_did() {
+async fn mutations_print_their_result() {
     let node = Fake::default();
     let mut peer = records::peers().remove(0);
     peer.status = proto::v1::peer::Status::Cordoned.into();
@@ -227,7 +227,7 @@ async fn the_context_shows_origins_and_no_secret() {
         assert_eq!(ran.exit, 0, "{}", ran.err);
         assert!(!ran.out.contains("hunter2"));
         let text = shown(&ran).replace(&folder.path().display().to_string(), "FOLDER");
-        // The folder's name is as long as it is, so columns count as two blanks.
+        // The folder name's length varies, so collapse column padding to two spaces.
         let text: Vec<String> = match format {
             "table" => text
                 .lines()
@@ -245,7 +245,7 @@ async fn the_context_shows_origins_and_no_secret() {
     }
 }
 
-/// A command's own argument must not take the id of a global one: clap would take the one for the other in silence.
+/// A command's argument must not reuse the id of a global one, because clap would silently confuse them.
 #[test]
 fn no_argument_hides_a_global_one() {
     fn walk(command: &clap::Command, globals: &[String]) {
@@ -274,7 +274,7 @@ fn no_argument_hides_a_global_one() {
     walk(&command, &globals);
 }
 
-/// Every command's help, one file: flags and their words are a contract too.
+/// Compares the help of every command with one golden file, because flags are a contract too.
 #[test]
 fn help() {
     fn walk(command: &clap::Command, path: &str, out: &mut String) {

@@ -1,4 +1,4 @@
-//! The command line, in process and as the built binary, against nodes that answer as they are told.
+//! Tests of the command line, in process and as the built binary, against scripted nodes.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests")]
 
 mod alarms;
@@ -35,7 +35,7 @@ use std::{
 use api_client::context::Environment;
 use meshkit_cli::Streams;
 
-/// What a run said.
+/// The output and exit code of one run.
 pub(crate) struct Ran {
     pub exit: u8,
     pub out: String,
@@ -61,7 +61,7 @@ impl Write for Buffer {
     }
 }
 
-/// Runs `mesh` with `line` split at blanks, and these variables.
+/// Runs `mesh` with `line` split at spaces, and these variables.
 pub(crate) async fn mesh_with(line: &str, variables: &[(&str, &str)]) -> Ran {
     let arguments = std::iter::once("mesh")
         .chain(line.split_whitespace())

@@ -1,4 +1,4 @@
-//! Members and leadership: what is asked of the mesh, and how the answers look.
+//! Members and leadership: requests and output.
 
 use std::os::unix::fs::PermissionsExt as _;
 
@@ -60,7 +60,7 @@ fn node() -> Fake {
 }
 
 #[tokio::test]
-async fn every_format_of_every_answer() {
+async fn output_matches_goldens_in_every_format() {
     let node = node();
     for (name, command) in [
         ("members-list", "members list"),
@@ -80,7 +80,7 @@ async fn every_format_of_every_answer() {
 }
 
 #[tokio::test]
-async fn a_change_that_is_not_through_is_shown() {
+async fn voter_change_in_progress_is_shown() {
     let node = Fake::default();
     let mut answer = members();
     answer.change = Some(VoterChange {
@@ -98,7 +98,7 @@ async fn a_change_that_is_not_through_is_shown() {
 }
 
 #[tokio::test]
-async fn what_is_asked_is_what_was_typed() {
+async fn flags_are_sent_in_the_request() {
     let node = node();
     mesh(&node, "members invite 6 --ttl 90s --reason more --ticket OPS-6").await;
     mesh(&node, "members add 5 --api h:1 --raft h:2").await;
@@ -128,7 +128,7 @@ async fn removing_refuses_without_a_terminal() {
         "{}",
         ran.err
     );
-    assert!(node.asked().is_empty(), "nothing was asked of the mesh");
+    assert!(node.asked().is_empty(), "no request was sent");
     for line in [
         "members remove 0 --yes",
         "members add 5 --api h:1",
@@ -152,10 +152,10 @@ async fn a_token_goes_into_a_file_of_its_own_or_is_shown() {
     assert_eq!(std::fs::read_to_string(&file).unwrap(), format!("{TOKEN}\n"));
     assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
 
-    // A file that is there is not written over, and nobody is invited for nothing.
+    // An existing file is not overwritten, and no invitation is wasted.
     let before = node.asked().len();
     let ran = mesh(&node, &line).await;
-    assert!(ran.exit == 5 && ran.err.contains("is there already"), "{}", ran.err);
+    assert!(ran.exit == 5 && ran.err.contains("already exists"), "{}", ran.err);
     assert_eq!(node.asked().len(), before);
 
     // A refusal leaves no empty file.
@@ -175,7 +175,7 @@ async fn a_token_goes_into_a_file_of_its_own_or_is_shown() {
 }
 
 #[tokio::test]
-async fn no_leader_is_said() {
+async fn leader_show_fails_without_a_leader() {
     let node = Fake::default();
     let status = Status {
         leader: None,
@@ -187,7 +187,7 @@ async fn no_leader_is_said() {
     assert!(ran.err.contains("no leader"), "{}", ran.err);
 }
 
-/// Dry runs and keys go beside the message, which has no field for them.
+/// Dry runs and keys are sent as metadata, because the message has no field for them.
 #[tokio::test]
 async fn dry_runs_and_keys_are_sent() {
     let node = node();
@@ -218,9 +218,9 @@ async fn dry_runs_and_keys_are_sent() {
     assert!(!last.metadata.contains_key("mesh-dry-run"));
 }
 
-/// Nobody is asked about a node that is not there.
+/// The command does not prompt for a node that is not a member.
 #[tokio::test]
-async fn a_node_that_is_not_there_is_said_to_be_so_before_anything_is_asked() {
+async fn removing_an_unknown_node_fails_before_the_prompt() {
     let node = node();
     let (exit, seen) = crate::terminal::on_terminal(&node, "members remove 9", "y\n").await;
     assert_eq!(exit, 1, "{seen}");

@@ -1,4 +1,4 @@
-//! Namespaces, shards and presence: what is asked of the mesh, and how the answers look.
+//! Namespaces, shards and presence: requests and output.
 
 use std::time::{Duration, Instant};
 
@@ -94,7 +94,7 @@ pub fn shards() -> Vec<Shard> {
             to: "p2".into(),
             step: r#move::Step::Stopping.into(),
             hand_off: HandOff::Exclusive.into(),
-            cause: r#move::Cause::Asked.into(),
+            cause: r#move::Cause::RecordedRequest.into(),
             operation: String::new(),
             actor: "alice".into(),
         }),
@@ -294,7 +294,7 @@ fn listed(items: Vec<Shard>, next: &str) -> ListShardsResponse {
     }
 }
 
-/// One is heard, one is late.
+/// Returns one alive and one suspect peer.
 fn peers() -> ListPeersResponse {
     let peer = |id: &str, health: Health| Peer {
         id: id.into(),
@@ -370,7 +370,7 @@ fn node() -> Fake {
 
 const FORMATS: [&str; 6] = ["table", "wide", "json", "yaml", "jsonl", "name"];
 
-/// All formats of one command in one file.
+/// Compares all formats of one command with one golden file.
 pub async fn formats(node: &Fake, name: &str, command: &str, exit: u8) {
     let mut text = String::new();
     for format in FORMATS {
@@ -382,7 +382,7 @@ pub async fn formats(node: &Fake, name: &str, command: &str, exit: u8) {
 }
 
 #[tokio::test]
-async fn every_format_of_every_answer() {
+async fn output_matches_goldens_in_every_format() {
     let node = node();
     for (name, command) in [
         ("namespaces-list", "namespaces list"),
@@ -417,7 +417,7 @@ async fn wide_list_shows_all_pages_if_the_load_cannot_be_read() {
 }
 
 #[tokio::test]
-async fn what_differs_exits_1() {
+async fn diff_exits_1_if_shards_differ() {
     let node = Fake::default();
     node.says("DiffShards", [Reply::ok(&differs())]);
     formats(&node, "shards-diff", "shards diff --namespace orders --from 40", 1).await;
@@ -436,7 +436,7 @@ async fn what_differs_exits_1() {
 }
 
 #[tokio::test]
-async fn what_a_guardrail_would_refuse_exits_6() {
+async fn simulate_exits_6_if_a_guardrail_fails() {
     let node = Fake::default();
     node.says("SimulateShards", [Reply::ok(&simulated(false))]);
     let ran = mesh(&node, "shards simulate --strategy ring").await;
@@ -450,18 +450,18 @@ async fn what_a_guardrail_would_refuse_exits_6() {
 }
 
 #[tokio::test]
-async fn who_is_kept_from_dying_is_said() {
+async fn presence_list_notes_held_back_deaths() {
     let node = Fake::default();
     node.says(
         "ListPresence",
         [Reply::ok(&presence(
-            "3 of 9 peers are silent, so nobody is declared dead",
+            "3 of 9 peers are silent, so no peer is declared dead",
         ))],
     );
     let ran = mesh(&node, "presence list").await;
     assert!(
         ran.out
-            .ends_with("\n\n3 of 9 peers are silent, so nobody is declared dead\n"),
+            .ends_with("\n\n3 of 9 peers are silent, so no peer is declared dead\n"),
         "{}",
         ran.out
     );
@@ -469,7 +469,7 @@ async fn who_is_kept_from_dying_is_said() {
 }
 
 #[tokio::test]
-async fn mutations_say_what_they_did() {
+async fn mutations_print_their_result() {
     let node = node();
     let mut text = String::new();
     for line in [
@@ -562,7 +562,7 @@ async fn a_deleted_namespace_that_was_waited_for_is_gone() {
 }
 
 #[tokio::test]
-async fn what_is_asked_is_what_was_typed() {
+async fn flags_are_sent_in_the_request() {
     let node = node();
     let run = async |line: &str| {
         let ran = mesh(&node, line).await;
@@ -581,7 +581,7 @@ async fn what_is_asked_is_what_was_typed() {
     run("shards simulate --node p9:200:eu:a --node p8 --without p1 --without-zone a --replicas 1 --region= --selector= --move-time 1s")
     .await;
     run("shards list --namespace orders --owner p1 --status PAUSED --zone a -l x=y --sort owner --limit 7").await;
-    // Whether there is anybody to own its shards is looked at beside it.
+    // `namespaces create` also lists peers, to check that its shards can get owners.
     let mut asked = node.asked();
     asked.retain(|asked| asked.method != "ListPeers");
     let create: CreateNamespaceRequest = asked[0].message();
@@ -600,7 +600,7 @@ async fn what_is_asked_is_what_was_typed() {
     assert_eq!(
         (reshape.region.as_deref(), reshape.selector),
         (Some(""), None),
-        "none, and as it is"
+        "the region is cleared, and the selector is unchanged"
     );
     assert_eq!(
         (reshape.replicas, reshape.moved_permille_max, reshape.strategy),
@@ -619,7 +619,7 @@ async fn what_is_asked_is_what_was_typed() {
         (Some(4), Some(125)),
         "the rest stays as it is"
     );
-    assert_eq!(part.if_match, namespace().etag, "as long as it is that");
+    assert_eq!(part.if_match, namespace().etag, "conditional on the ETag that was read");
     let get: GetShardRequest = asked[5].message();
     assert_eq!((get.namespace.as_str(), get.shard, get.at_revision), ("orders", 3, 40));
     let moved: MoveShardRequest = asked[6].message();
@@ -653,7 +653,7 @@ async fn what_is_asked_is_what_was_typed() {
     );
 }
 
-/// Who told a shard to stay is in its history; who reads the shard reads it there.
+/// `shards get` reads from the shard's history who paused it.
 #[tokio::test]
 async fn a_paused_shard_says_who_paused_it_and_why() {
     let held = |entries: Vec<Entry>| {
@@ -686,13 +686,13 @@ async fn a_paused_shard_says_who_paused_it_and_why() {
     let ran = mesh(&held(Vec::new()), "shards get orders/2").await;
     assert!(
         ran.out
-            .ends_with("\nwho paused it, and why: `mesh shards history orders/2`\n"),
+            .ends_with("\nto see who paused it and why, run `mesh shards history orders/2`\n"),
         "{}",
         ran.out
     );
 }
 
-/// A namespace that nobody can serve is made, and that is said.
+/// A namespace without eligible peers is created with a warning.
 #[tokio::test]
 async fn a_namespace_without_peers_says_so() {
     let node = Fake::default();
@@ -713,17 +713,16 @@ async fn a_namespace_without_peers_says_so() {
     let ran = mesh(&bare, "namespaces get orders").await;
     assert!(
         ran.out.ends_with(
-            "\n4 shards have no owner: `mesh peers list --status active -l 'tier=front'` shows who could take them\n"
+            "\n4 shards have no owner: `mesh peers list --status active -l 'tier=front'` shows the eligible peers\n"
         ),
         "{}",
         ran.out
     );
 }
 
-/// Who weighs what and who is silent is shown beside an answer: where the peers cannot be listed, or their list goes round in
-/// circles, the answer is there all the same.
+/// Peer weights and silence only supplement the output. It still appears if listing peers fails or repeats a cursor.
 #[tokio::test]
-async fn where_the_peers_are_not_listed_that_is_said() {
+async fn distribution_is_shown_even_if_peers_cannot_be_listed() {
     let lists = |peers: Vec<Reply>| {
         let node = Fake::default();
         let loads = DiffShardsResponse {
@@ -753,7 +752,7 @@ async fn where_the_peers_are_not_listed_that_is_said() {
         for line in ["namespaces get orders", "shards list --summary"] {
             let ran = mesh(&lists(list.clone()), line).await;
             assert_eq!((ran.exit, ran.err.as_str()), (0, ""), "{line}");
-            let said = "how many are owned by silent peers is not known: mesh presence list\n";
+            let said = "the number owned by silent peers is unknown: mesh presence list\n";
             assert!(ran.out.contains(said), "{line}: {}", ran.out);
             assert!(ran.out.contains("OF MEAN"), "{line}: {}", ran.out);
         }
@@ -762,7 +761,7 @@ async fn where_the_peers_are_not_listed_that_is_said() {
 
 /// The note explains how the peer gets shards again.
 #[tokio::test]
-async fn a_peer_that_is_undrained_and_owns_nothing_is_told_of() {
+async fn undrain_explains_how_an_empty_peer_is_refilled() {
     let peer = Peer {
         status: proto::v1::peer::Status::Active.into(),
         ..records::peers().remove(0)
@@ -787,9 +786,9 @@ async fn a_peer_that_is_undrained_and_owns_nothing_is_told_of() {
     }
 }
 
-/// An empty list says so beside the data, and what is watched for and is not there is named.
+/// An empty list prints a note, and a watch names the missing records of its filter.
 #[tokio::test]
-async fn what_is_not_there_is_said() {
+async fn empty_lists_and_missing_watch_targets_are_noted() {
     let node = Fake::default();
     let gone = Problem {
         code: "not_found".into(),
@@ -824,7 +823,7 @@ async fn what_is_not_there_is_said() {
     }
 }
 
-/// Exit 2 with a word on what to do, and nothing is sent.
+/// Bad input exits with code 2 and a hint, and sends no request.
 #[tokio::test]
 async fn bad_input_is_refused_before_the_wire() {
     let node = node();
@@ -832,13 +831,13 @@ async fn bad_input_is_refused_before_the_wire() {
         ("shards get orders", "write NAMESPACE/NUMBER, such as orders/12"),
         ("shards get orders/x", "write NAMESPACE/NUMBER"),
         ("shards get Orders/1", "the namespace `Orders`"),
-        ("shards get orders/99999999999", "numbered from 0"),
+        ("shards get orders/99999999999", "range from 0"),
         ("shards get orders/1 --at-revision 0", "0 is not in 1.."),
         ("shards history orders/-1", "write NAMESPACE/NUMBER"),
         ("shards move orders/1", "--to <PEER>"),
         ("shards move orders/1 --to P2", "write up to 64 of a-z"),
-        ("shards pause orders", "`orders --all` would be every shard"),
-        ("shards pause orders/1 --all", "`orders/1` is no namespace"),
+        ("shards pause orders", "`orders --all` selects every shard"),
+        ("shards pause orders/1 --all", "`orders/1` is not one"),
         ("shards pause orders --all --if-match e1", "name one shard"),
         ("shards diff --namespace orders", "--from <REVISION>"),
         ("shards diff --from 9 --to 3", "--from 9 is later than --to 3"),
@@ -851,8 +850,8 @@ async fn bad_input_is_refused_before_the_wire() {
         ("peers register p1 --endpoint h:1 --weight -5", "-5 is not in 1..=10000"),
         ("shards list --status lost", "write active, moving, paused or disabled"),
         ("shards list --sort size", "write id, owner or changed"),
-        ("shards list --watch --zone a", "leave them out"),
-        ("shards list --watch --limit 3", "no meaning with --watch"),
+        ("shards list --watch --zone a", "omit them"),
+        ("shards list --watch --limit 3", "cannot be combined with --watch"),
         ("shards list --summary --limit 3", "cannot be used with"),
         ("shards watch orders/1 --namespace orders", "cannot be used with"),
         ("namespaces create Orders --shards 4", "write up to 64 of a-z"),
@@ -893,7 +892,7 @@ async fn bad_input_is_refused_before_the_wire() {
     assert_eq!(node.asked().len(), 0);
 }
 
-/// Every command that a refusal's hint names is there, just as it is written.
+/// Every command that a rejection's hint names exists as written.
 #[test]
 fn hints_name_commands_that_exist() {
     let table = concat!(env!("CARGO_MANIFEST_DIR"), "/../statemachine/src/rejection");
@@ -920,7 +919,7 @@ fn hints_name_commands_that_exist() {
             })
             .collect();
         let parsed = meshkit_cli::command().try_get_matches_from(line.split_whitespace());
-        // What a hint leaves for people to fill in may be missing; what it writes must be known.
+        // A hint may omit arguments for the user to fill in, but everything that it names must exist.
         if let Err(error) = parsed {
             let missing = error.kind() == clap::error::ErrorKind::MissingRequiredArgument;
             assert!(missing, "`{quoted}`: {error}");
@@ -930,10 +929,10 @@ fn hints_name_commands_that_exist() {
     assert!(tried > 15, "only {tried} were found");
 }
 
-/// All of a namespace's shards: a few requests at a time, each under a key of its own; those that are there already are left
-/// alone, and what is refused is said.
+/// `--all` sends a few requests at a time, each with its own key. It skips shards that need no change, and reports
+/// rejections.
 #[tokio::test]
-async fn all_shards_of_a_namespace() {
+async fn all_flag_changes_eligible_shards_and_reports_rejections() {
     let node = Fake::default();
     let shards = shards();
     let many = |range: std::ops::Range<u32>, status: Status| -> Vec<Shard> {
@@ -984,12 +983,12 @@ async fn all_shards_of_a_namespace() {
         "{}",
         ran.err
     );
-    assert!(ran.out.contains("for 10 there was nothing to do"), "{}", ran.out);
+    assert!(ran.out.contains("10 needed no change"), "{}", ran.out);
     let asked: Vec<DisableShardRequest> = node
         .asked()
         .iter()
         .filter(|asked| asked.method == "DisableShard")
-        .map(crate::fake::Asked::message)
+        .map(crate::fake::RecordedRequest::message)
         .collect();
     let mut numbers: Vec<u32> = asked.iter().map(|request| request.shard).collect();
     numbers.sort_unstable();
@@ -999,7 +998,7 @@ async fn all_shards_of_a_namespace() {
     assert!(asked.iter().all(|request| request.reason == "over"));
 }
 
-/// Ten pages of a thousand: columns stay where they are, and it takes as long as ten pages take.
+/// Over ten pages of a thousand rows, columns stay aligned and the listing stays fast.
 #[tokio::test]
 async fn ten_thousand_rows_are_readable() {
     let node = Fake::default();
@@ -1021,7 +1020,7 @@ async fn ten_thousand_rows_are_readable() {
     let ran = mesh(&node, "shards list").await;
     assert_eq!((ran.exit, ran.out.lines().count()), (0, 10_001), "{}", ran.err);
     let column = |number: usize| ran.out.lines().nth(number).unwrap().find("active").unwrap();
-    // Only where a number takes one more digit is there one more column.
+    // A column grows only when a number gains a digit.
     assert_eq!((column(1), column(1_000)), (column(500), column(999)));
     assert_eq!(column(1_001), column(10_000));
     assert!(column(10_000) - column(1) <= 1);

@@ -1,4 +1,4 @@
-//! Commands that ask before they act, at a terminal: sessions on a pseudo-terminal with the built binary.
+//! Confirmation prompts, tested with the built binary on a pseudo-terminal.
 
 use std::{
     collections::BTreeSet,
@@ -18,10 +18,11 @@ use crate::{
     members, mesh, rebalance, shards,
 };
 
-/// What ends every question.
-const ASKS: &str = "[y/N] ";
+/// The end of every prompt.
+const PROMPT_END: &str = "[y/N] ";
 
-/// Runs `mesh` at a terminal against `node`, and types `typed` once it asks. Answers the exit code and all that was seen.
+/// Runs `mesh` at a terminal against `node`, and types `typed` at the prompt. Returns the exit code and the screen's
+/// text.
 pub(crate) async fn on_terminal(node: &Fake, line: &str, typed: &'static str) -> (i32, String) {
     let endpoint = format!("http://{}", node.serve().await);
     let line = format!("'{}' {line}", env!("CARGO_BIN_EXE_mesh"));
@@ -42,7 +43,7 @@ pub(crate) async fn on_terminal(node: &Fake, line: &str, typed: &'static str) ->
                 Ok(0) | Err(_) => break,
                 Ok(length) => seen.extend_from_slice(&piece[..length]),
             }
-            if !asked && seen.windows(ASKS.len()).any(|text| text == ASKS.as_bytes()) {
+            if !asked && seen.windows(PROMPT_END.len()).any(|text| text == PROMPT_END.as_bytes()) {
                 asked = true;
                 keyboard.write_all(typed.as_bytes()).unwrap();
             }
@@ -54,114 +55,114 @@ pub(crate) async fn on_terminal(node: &Fake, line: &str, typed: &'static str) ->
     tokio::task::spawn_blocking(session).await.unwrap()
 }
 
-/// A command that asks.
-struct Asks {
+/// A command that prompts.
+struct PromptingCommand {
     /// Its file under `src/commands`.
     file: &'static str,
     line: &'static str,
-    /// What is on the screen when it asks.
+    /// Text that is on the screen at the prompt.
     question: &'static str,
-    /// What it sends once it was told to.
+    /// The method that it calls once confirmed.
     method: &'static str,
-    /// How often that is sent as a dry run before it asks.
+    /// The number of dry runs of that method before the prompt.
     looks: usize,
 }
 
-const COMMANDS: [Asks; 13] = [
-    Asks {
+const COMMANDS: [PromptingCommand; 13] = [
+    PromptingCommand {
         file: "approvals/approve.rs",
         line: "approvals approve ap-1",
-        question: "alice asks for peers.drain peer/peer-two, reason: new kernel, ticket: OPS-1\nit would change:\npeer/peer-two\n",
+        question: "alice requests peers.drain peer/peer-two, reason: new kernel, ticket: OPS-1\nit would change:\npeer/peer-two\n",
         method: "ApproveApproval",
         looks: 0,
     },
-    Asks {
+    PromptingCommand {
         file: "auth/lift.rs",
         line: "auth lift bob",
         question: "Accept the revoked tokens and certificates of bob again?",
         method: "LiftRevocation",
         looks: 0,
     },
-    Asks {
+    PromptingCommand {
         file: "auth/revoke.rs",
         line: "auth revoke bob",
         question: "Revoke the tokens, certificates and sessions of bob?",
         method: "RevokeCredentials",
         looks: 0,
     },
-    Asks {
+    PromptingCommand {
         file: "history/compact.rs",
         line: "history compact --to 10",
-        question: "Let go of all history and audit before revision 10? It cannot be had back.",
+        question: "Delete all history and audit before revision 10? This cannot be undone.",
         method: "CompactHistory",
         looks: 1,
     },
-    Asks {
+    PromptingCommand {
         file: "members/remove.rs",
         line: "members remove 3",
-        question: "Remove node 3 for good? It ends, and its number cannot be used again.",
+        question: "Remove node 3 permanently? It shuts down, and its number cannot be reused.",
         method: "RemoveMember",
         looks: 0,
     },
-    Asks {
+    PromptingCommand {
         file: "namespaces/delete.rs",
         line: "namespaces delete orders",
-        question: "Delete namespace orders? Who owns which of its shards is forgotten, and no key of it is served.",
+        question: "Delete namespace orders? Its shard assignments are deleted, and its keys are no longer served.",
         method: "DeleteNamespace",
         looks: 0,
     },
-    Asks {
+    PromptingCommand {
         file: "namespaces/reshape.rs",
         line: "namespaces reshape orders --strategy ring",
         question: "Reshape namespace orders? 3 of 4 shards would move (75.0 %).",
         method: "ReshapeNamespace",
         looks: 0,
     },
-    Asks {
+    PromptingCommand {
         file: "peers/deregister.rs",
         line: "peers deregister edge-1",
         question: "Deregister peer edge-1? Its record is removed.",
         method: "DeregisterPeer",
         looks: 0,
     },
-    Asks {
+    PromptingCommand {
         file: "peers/drain.rs",
         line: "peers drain edge-1",
         question: "Drain peer edge-1? Everything that it holds is moved to other peers.",
         method: "DrainPeer",
         looks: 0,
     },
-    Asks {
+    PromptingCommand {
         file: "peers/drain_many.rs",
         line: "peers drain -l zone=a --at-once 2",
         question: "zone=a selects 2 peers:\n  edge-1 edge-2\\u{7}\n",
         method: "DrainPeers",
         looks: 1,
     },
-    Asks {
+    PromptingCommand {
         file: "shards/disable.rs",
         line: "shards disable orders/3",
-        question: "Disable shard orders/3? Nobody serves it until it is enabled.",
+        question: "Disable shard orders/3? It is not served until it is enabled.",
         method: "DisableShard",
         looks: 0,
     },
-    Asks {
+    PromptingCommand {
         file: "shards/rebalance/approve.rs",
         line: "shards rebalance approve rp-1",
         question: "in the policy of namespace orders\n\nApprove plan rp-1?",
         method: "ApproveRebalancePlan",
         looks: 0,
     },
-    Asks {
+    PromptingCommand {
         file: "upgrade/finalize.rs",
         line: "upgrade finalize",
-        question: "Raise the feature level from 1 to 2? There is no way back: from then on no older program can run",
+        question: "Raise the feature level from 1 to 2? This cannot be undone: no older release can run",
         method: "FinalizeUpgrade",
         looks: 0,
     },
 ];
 
-/// A node that does whatever it is asked to.
+/// Returns a node that accepts every request.
 fn node() -> Fake {
     let peer = Peer {
         id: "edge-1".into(),
@@ -225,14 +226,14 @@ fn node() -> Fake {
     node
 }
 
-/// How often `method` was asked for, dry runs and all.
+/// Returns the number of calls of `method`, including dry runs.
 fn times(node: &Fake, method: &str) -> usize {
     node.asked().iter().filter(|asked| asked.method == method).count()
 }
 
-/// `y`, and nothing else, is consent: not `n`, not silence, not the end of input, not an interrupt.
+/// Only `y` or `yes` confirms. `n`, an empty line, end of input and Ctrl-C do not.
 #[tokio::test]
-async fn every_command_that_asks_does_nothing_before_it_is_told_to() {
+async fn prompting_commands_act_only_after_confirmation() {
     for command in &COMMANDS {
         for (typed, exit, said) in [
             ("y\n", 0, ""),
@@ -274,7 +275,7 @@ async fn every_command_that_asks_does_nothing_before_it_is_told_to() {
     }
 }
 
-/// Settings are changed without a question, but for those that delete history.
+/// Changing settings prompts only if it deletes history.
 #[tokio::test]
 async fn change_of_settings_asks_at_a_terminal_if_it_deletes_history() {
     let deletes = Config {
@@ -295,7 +296,7 @@ async fn change_of_settings_asks_at_a_terminal_if_it_deletes_history() {
                 .says("GetConfig", [Reply::at(answer, 43)]);
             let (ended, seen) = on_terminal(&node, line, typed).await;
             assert_eq!(ended, exit, "{line}: {seen}");
-            let asked = seen.contains("This deletes 30 revisions of history and audit (1 to 30, made from ");
+            let asked = seen.contains("This permanently deletes 30 revisions of history and audit (1 to 30, made from ");
             assert_eq!(asked, !typed.is_empty(), "{line}: {seen}");
             let mut requests = node.asked();
             requests.retain(|asked| asked.method == method);
@@ -309,7 +310,7 @@ async fn change_of_settings_asks_at_a_terminal_if_it_deletes_history() {
     }
 }
 
-/// Without a terminal nobody is asked, and nothing is done but by `--yes`.
+/// Without a terminal there is no prompt, and only `--yes` confirms.
 #[tokio::test]
 async fn without_a_terminal_consent_is_a_flag() {
     for command in &COMMANDS {
@@ -325,17 +326,17 @@ async fn without_a_terminal_consent_is_a_flag() {
         assert_eq!(times(&asked, command.method), 0, "{}", command.line);
         let told = node();
         if command.looks > 0 {
-            // Nothing is looked at for whoever is sure.
+            // With `--yes`, no dry run is sent first.
             told.says("DrainPeers", [Reply::at(&Operation::default(), 44)]);
         }
         let ran = mesh(&told, &format!("{} --yes", command.line)).await;
         assert_eq!(ran.exit, 0, "{}: {}", command.line, ran.err);
-        assert!(!ran.err.contains(ASKS.trim()), "{}", ran.err);
+        assert!(!ran.err.contains(PROMPT_END.trim()), "{}", ran.err);
         assert_eq!(times(&told, command.method), 1, "{}", command.line);
     }
 }
 
-/// The files in which somebody is asked.
+/// Collects the source files that prompt.
 fn asking(folder: &Path, found: &mut BTreeSet<String>, root: &Path) {
     for entry in std::fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
@@ -347,9 +348,9 @@ fn asking(folder: &Path, found: &mut BTreeSet<String>, root: &Path) {
     }
 }
 
-/// The table has all of them, and the help of each says so.
+/// The table lists every command that prompts, and each one's help says so.
 #[test]
-fn no_command_that_asks_is_left_out() {
+fn table_lists_every_prompting_command() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/commands");
     let mut found = BTreeSet::new();
     asking(&root, &mut found, &root);

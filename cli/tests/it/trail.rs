@@ -1,4 +1,4 @@
-//! `mesh audit` and `mesh auth`: what is asked for, what is shown, and that no half export is left behind.
+//! `mesh audit` and `mesh auth`: requests, output, and that no partial export is left behind.
 
 use std::{fs, path::Path};
 
@@ -47,7 +47,7 @@ fn actions() -> ListActionsResponse {
 }
 
 #[tokio::test]
-async fn what_there_is_to_do_in_every_format() {
+async fn can_i_list_matches_goldens_in_every_format() {
     let node = Fake::default();
     node.says("ListActions", [Reply::ok(&actions())]);
     for format in ["table", "wide", "json", "yaml", "jsonl", "name"] {
@@ -71,7 +71,7 @@ async fn sessions_are_revoked_for_a_reason() {
 }
 
 #[tokio::test]
-async fn times_are_moments_or_how_long_ago() {
+async fn time_flags_accept_timestamps_and_ages() {
     let node = Fake::default();
     node.says("ListAuditRecords", [Reply::ok(&ListAuditRecordsResponse::default())]);
     let ran = mesh(
@@ -92,7 +92,7 @@ async fn times_are_moments_or_how_long_ago() {
 }
 
 #[tokio::test]
-async fn a_broken_off_export_leaves_what_was_there() {
+async fn failed_export_keeps_the_existing_file() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("trail.jsonl");
     let at = path.display().to_string();
@@ -125,7 +125,7 @@ async fn a_broken_off_export_leaves_what_was_there() {
     assert_eq!(ran.exit, 6, "{}", ran.err);
     assert_eq!(fs::read_to_string(&path).unwrap(), "mine");
     assert_eq!(names(directory.path()).len(), 1);
-    // What is shown but does not form a chain is not exported.
+    // Records that do not form a chain are not exported.
     let page = ListAuditRecordsResponse {
         items: records::audit(),
         revision: 43,
@@ -137,9 +137,9 @@ async fn a_broken_off_export_leaves_what_was_there() {
     assert_eq!(fs::read_to_string(&path).unwrap(), "mine");
 }
 
-/// What is kept to check against later takes the place of an earlier checkpoint, and of nothing else.
+/// `--export` overwrites an earlier checkpoint, but no other file.
 #[tokio::test]
-async fn a_checkpoint_replaces_checkpoints_alone() {
+async fn checkpoint_export_overwrites_only_checkpoints() {
     let node = Fake::default();
     let directory = tempfile::tempdir().unwrap();
     let (kept, other) = (directory.path().join("kept.json"), directory.path().join("trail.jsonl"));
@@ -151,10 +151,10 @@ async fn a_checkpoint_replaces_checkpoints_alone() {
     fs::write(&other, "{\"export\":{\"format\":1,\"mesh\":\"demo\"}}\n").unwrap();
     let ran = mesh(&node, &format!("audit verify --export {}", other.display())).await;
     assert_eq!(ran.exit, 5, "{}", ran.err);
-    assert!(ran.err.contains("is no checkpoint"), "{}", ran.err);
-    assert!(node.asked().is_empty(), "it is said before the trail is read");
+    assert!(ran.err.contains("is not a checkpoint"), "{}", ran.err);
+    assert!(node.asked().is_empty(), "it fails before the trail is read");
     assert!(fs::read_to_string(&other).unwrap().contains("export"));
-    // This one would be replaced: the trail is asked for.
+    // This file may be overwritten, so the trail is read.
     let ran = mesh(&node, &format!("audit verify --export {}", kept.display())).await;
     assert!(
         !ran.err.contains("already_exists") && !node.asked().is_empty(),

@@ -1,4 +1,4 @@
-//! `mesh upgrade`: what is shown, what is asked, and what is sent.
+//! `mesh upgrade`: output, prompts and requests.
 
 use proto::v1::{FeatureLevel, FinalizeUpgradeRequest, Problem, Upgrade, upgrade::NodeLevel};
 use tonic::Code;
@@ -17,7 +17,7 @@ fn node(node: u64, version: &str, feature_level: u32) -> NodeLevel {
     }
 }
 
-/// Two of three nodes run the newer program; the third has not told what it runs.
+/// Returns a partial upgrade: one node runs the new release, one the old, and the third has not reported.
 fn half_way() -> Upgrade {
     Upgrade {
         feature_level: 1,
@@ -59,7 +59,7 @@ async fn status_in_every_format() {
 }
 
 #[tokio::test]
-async fn finalize_asks_and_says_what_it_means() {
+async fn finalize_prompts_and_names_the_consequences() {
     let fake = Fake::default();
     let raised = FeatureLevel {
         feature_level: 2,
@@ -69,9 +69,9 @@ async fn finalize_asks_and_says_what_it_means() {
     for line in ["upgrade finalize", "upgrade finalize --to 2"] {
         let ran = mesh(&fake, line).await;
         assert_eq!((ran.exit, ran.out.as_str()), (6, ""), "{line}");
-        assert!(ran.err.contains("no way back"), "{}", ran.err);
+        assert!(ran.err.contains("cannot be undone"), "{}", ran.err);
     }
-    assert!(fake.asked().is_empty(), "nobody has confirmed");
+    assert!(fake.asked().is_empty(), "no request is sent without confirmation");
     let mut text = String::new();
     for (line, to, dry_run) in [
         ("upgrade finalize --yes", 0, false),

@@ -5,7 +5,7 @@ use proto::v1::DisarmAlarmRequest;
 
 use crate::{app::App, change::ChangeArgs, failure::Failure, output::Format, output::clean};
 
-/// Which alarm, and why.
+/// Arguments of `mesh alarms disarm`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The node's number

@@ -4,7 +4,7 @@ use proto::v1::ListAlarmsRequest;
 
 use crate::{app::App, failure::Failure};
 
-/// Nothing to choose.
+/// Arguments of `mesh alarms list`.
 #[derive(Debug, clap::Args)]
 pub struct Args {}
 

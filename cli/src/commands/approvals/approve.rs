@@ -13,7 +13,7 @@ use crate::{
 
 use super::get::effects;
 
-/// Which request.
+/// Arguments of `mesh approvals approve`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The request's id
@@ -22,14 +22,14 @@ pub struct Args {
     mutation: MutationArgs,
 }
 
-/// Shows what would be done before it asks, and agrees to no other version of the request than the one that was shown.
+/// Shows the request's effects before the prompt, and approves only the version that was shown.
 pub async fn run(app: &mut App<'_>, mut args: Args) -> Result<(), Failure> {
     let client = app.client()?;
     let asks = !args.mutation.yes && !args.mutation.dry_run;
     if asks && app.streams.can_ask {
         let request = GetApprovalRequest { id: args.id.clone() };
         let seen = client.get_approval(request).await?.message;
-        let text = format!("{}\n{}", asked(&seen), effects(&seen, app.streams.err_colour));
+        let text = format!("{}\n{}", describe_request(&seen), effects(&seen, app.streams.err_colour));
         app.streams.note(text.trim_end());
         if args.mutation.if_match.is_empty() {
             args.mutation.if_match = seen.etag;
@@ -49,34 +49,34 @@ pub async fn run(app: &mut App<'_>, mut args: Args) -> Result<(), Failure> {
     if app.format() != Format::Table {
         return listing::one(app, &answer.message);
     }
-    let line = said(&answer.message, args.mutation.dry_run, answer.meta.replayed);
+    let line = describe_result(&answer.message, args.mutation.dry_run, answer.meta.replayed);
     app.line(&line)?;
     preview::checks(app, &answer.meta)
 }
 
-fn asked(approval: &Approval) -> String {
+fn describe_request(approval: &Approval) -> String {
     let words = [("reason", &approval.reason), ("ticket", &approval.ticket)];
     let words = words.iter().filter(|(_, text)| !text.is_empty());
     let words: String = words.map(|(name, text)| format!(", {name}: {}", clean(text))).collect();
     format!(
-        "{} asks for {} {}{words}",
+        "{} requests {} {}{words}",
         clean(&approval.requester),
         clean(&approval.action),
         clean(&approval.target)
     )
 }
 
-fn said(approval: &Approval, dry_run: bool, replayed: bool) -> String {
+fn describe_result(approval: &Approval, dry_run: bool, replayed: bool) -> String {
     let name = approval.name();
     let what = format!("{} {} for {}", approval.action, approval.target, approval.requester);
     let line = match (approval.status(), dry_run) {
         (Status::Approved, false) if !approval.hint.is_empty() => format!("{name} approved: {}", approval.hint),
         (Status::Approved, false) => format!(
-            "{name} approved: {what} is carried out (revision {})",
+            "{name} approved: {what} was applied (revision {})",
             approval.changed_revision
         ),
         (Status::Approved, true) => {
-            format!("{name} would be approved, and {what} carried out (dry run, nothing was changed)")
+            format!("{name} would be approved, and {what} applied (dry run, nothing was changed)")
         }
         (_, false) => format!(
             "{name} approved by {} of {}: {}",
@@ -88,7 +88,7 @@ fn said(approval: &Approval, dry_run: bool, replayed: bool) -> String {
         ),
     };
     let earlier = if replayed {
-        " (an earlier attempt with this key had done it)"
+        " (already applied by an earlier attempt with this key)"
     } else {
         ""
     };

@@ -9,7 +9,7 @@ use crate::{
     output::{Format, approvals, clean, diff},
 };
 
-/// Which request.
+/// Arguments of `mesh approvals get`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The request's id
@@ -32,13 +32,13 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     }
 }
 
-/// What a request would change, or why it cannot be approved any more; nothing where it does not wait.
+/// Describes what a pending request would change, or why it is stale. Returns nothing if it is not pending.
 pub(super) fn effects(approval: &Approval, colour: bool) -> String {
     if approval.status() != Status::PendingApproval {
         return String::new();
     }
     if !approval.stale_because.is_empty() {
-        return format!("it cannot be approved any more: {}\n", clean(&approval.stale_because));
+        return format!("it can no longer be approved: {}\n", clean(&approval.stale_because));
     }
     let mut text = "it would change:\n".to_owned();
     for effect in &approval.effects {
@@ -46,7 +46,7 @@ pub(super) fn effects(approval: &Approval, colour: bool) -> String {
         text.push_str(&diff::render(&approvals::differences(effect), colour));
     }
     if let Some(loss) = &approval.history_loss {
-        text.push_str(&format!("it would delete {} for good\n", history_loss::described(loss)));
+        text.push_str(&format!("it would permanently delete {}\n", history_loss::described(loss)));
     }
     text
 }

@@ -11,19 +11,19 @@ use crate::{
     watching::{self, ListWatch},
 };
 
-/// Which requests.
+/// Arguments of `mesh approvals list`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Only requests of this status: pending, approved, rejected, expired or stale
+    /// Only requests with this status: pending, approved, rejected, expired or stale
     #[arg(long, value_name = "STATUS", value_parser = status)]
     status: Option<Status>,
-    /// Only requests about this record: peer/p1, or p1
+    /// Only requests for this record: peer/p1, or p1
     #[arg(long, value_name = "KIND/ID", default_value = "", hide_default_value = true)]
     target: String,
-    /// Only requests of this person
+    /// Only requests by this subject
     #[arg(long, value_name = "SUBJECT", default_value = "", hide_default_value = true)]
     requester: String,
-    /// Only requests for this: peers.drain
+    /// Only requests for this action, such as peers.drain
     #[arg(long, value_name = "ACTION", default_value = "", hide_default_value = true)]
     action: String,
     #[command(flatten)]

@@ -11,7 +11,7 @@ use crate::{
     preview,
 };
 
-/// Which request. Saying no to somebody else's takes a --reason.
+/// Arguments of `mesh approvals reject`. Rejecting another person's request requires --reason.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The request's id

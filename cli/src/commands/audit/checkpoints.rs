@@ -12,10 +12,10 @@ use crate::{
     output::json,
 };
 
-/// Which checkpoints, and where to.
+/// Arguments of `mesh audit checkpoints`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Write all of them to a file (`-` is standard output), for `mesh audit verify --checkpoint FILE`
+    /// Write all checkpoints to a file (`-` is standard output), for `mesh audit verify --checkpoint FILE`
     #[arg(long, value_name = "FILE", value_parser = crate::values::path(), conflicts_with_all = ["limit", "cursor"])]
     out: Option<PathBuf>,
     #[command(flatten)]
@@ -42,10 +42,10 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         pipe.write(app, text.as_bytes())?;
         pipe.finish(app)?;
     } else {
-        // Checkpoints are for others to keep: a file that is there keeps its owner, mode and links.
+        // Checkpoints are meant to be shared, so an existing file keeps its owner, mode and links.
         std::fs::write(path, text).map_err(|error| {
             Failure::usage(
-                format!("{} cannot be written: {error}", path.display()),
+                format!("cannot write {}: {error}", path.display()),
                 "name another file",
             )
         })?;

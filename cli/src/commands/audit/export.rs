@@ -15,27 +15,27 @@ use crate::{
     values::moment,
 };
 
-/// Which part of the trail, and where to.
+/// Arguments of `mesh audit export`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The file to write, as JSON lines; `-` is standard output. Until it is whole it is called FILE.part
+    /// Output file, in JSON lines; `-` is standard output. It is named FILE.part until it is complete
     #[arg(value_parser = crate::values::path())]
     file: PathBuf,
-    /// Replace the file if there is one
+    /// Overwrite the file if it exists
     #[arg(long)]
     force: bool,
-    /// Only what was done at or after this time: 2026-01-31T12:00:00Z, or 2h for two hours ago
+    /// Only records at or after this time: 2026-01-31T12:00:00Z, or 2h for two hours ago
     #[arg(long, alias = "since", value_name = "TIME", value_parser = moment)]
     from: Option<prost_types::Timestamp>,
-    /// Only what was done before this time
+    /// Only records before this time
     #[arg(long, alias = "until", value_name = "TIME", value_parser = moment)]
     to: Option<prost_types::Timestamp>,
-    /// Only revisions above this: the last of an earlier export
+    /// Only revisions after this one, such as the last revision of an earlier export
     #[arg(long, value_name = "REVISION", default_value_t = 0, hide_default_value = true)]
     after_revision: u64,
 }
 
-/// What was written, as scripts read it.
+/// Machine-readable summary of the export.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Document {
@@ -99,7 +99,7 @@ fn show(app: &mut App<'_>, document: &Document) -> Result<(), Failure> {
             ];
             format!(
                 "{}\n{}",
-                style::paint(colour, style::GREEN, "the export is whole"),
+                style::paint(colour, style::GREEN, "the export is complete"),
                 table::details(&lines, colour)
             )
         }

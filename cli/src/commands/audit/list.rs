@@ -2,7 +2,7 @@
 
 use proto::v1::ListAuditRecordsRequest;
 
-use super::which::Which;
+use super::which::AuditFilter;
 use crate::{
     app::App,
     failure::Failure,
@@ -11,30 +11,30 @@ use crate::{
     values::moment,
 };
 
-/// Records shown where no limit is given: the trail only grows.
+/// The default limit. There is one because the audit trail keeps growing.
 const LIMIT: u32 = 100;
 
-/// Which records.
+/// AuditFilter records.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    which: Which,
-    /// Only what was done at or after this time: 2026-01-31T12:00:00Z, or 2h for two hours ago
+    which: AuditFilter,
+    /// Only records at or after this time: 2026-01-31T12:00:00Z, or 2h for two hours ago
     #[arg(long, alias = "since", value_name = "TIME", value_parser = moment)]
     from: Option<prost_types::Timestamp>,
-    /// Only what was done before this time
+    /// Only records before this time
     #[arg(long, alias = "until", value_name = "TIME", value_parser = moment)]
     to: Option<prost_types::Timestamp>,
-    /// Only revisions above this
+    /// Only revisions after this one
     #[arg(long, value_name = "REVISION", default_value_t = 0, hide_default_value = true)]
     after_revision: u64,
-    /// In order of revision instead of newest first
+    /// List the oldest record first
     #[arg(long)]
     oldest_first: bool,
-    /// At most this many records
+    /// Maximum number of records
     #[arg(long, value_name = "N", default_value_t = LIMIT, value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,
-    /// Continue behind an earlier page: its nextCursor
+    /// Continue from the nextCursor of an earlier page
     #[arg(long, value_name = "CURSOR", default_value = "", hide_default_value = true)]
     cursor: String,
 }

@@ -3,7 +3,7 @@
 use api_client::watch::WatchAudit;
 use proto::v1::WatchAuditRequest;
 
-use super::which::Which;
+use super::which::AuditFilter;
 use crate::{
     app::App,
     failure::Failure,
@@ -11,12 +11,12 @@ use crate::{
     watching::{self, WatchArgs},
 };
 
-/// Which records, and from when on.
+/// AuditFilter records, and from when on.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    which: Which,
-    /// Begin with everything that is kept, instead of with what comes next
+    which: AuditFilter,
+    /// Start with all retained records instead of only new ones
     #[arg(long, conflicts_with = "token")]
     all: bool,
     #[command(flatten)]
@@ -28,7 +28,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     if args.all {
         filters::note_history_floor(app).await?;
     }
-    let Which {
+    let AuditFilter {
         actor,
         target,
         action,

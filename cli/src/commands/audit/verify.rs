@@ -15,28 +15,27 @@ use crate::{
     progress,
 };
 
-/// A file of checkpoints is never larger: each is a few KiB.
+/// Maximum size of a checkpoint file. One checkpoint takes a few KiB.
 const FILE_MEBIBYTES_MAX: u64 = 16;
 
-/// What to check against.
+/// Arguments of `mesh audit verify`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Check also against checkpoints kept outside of the mesh: a JSON file that --export wrote, or the response of
-    /// GET /meshkit/audit/checkpoints; may be given several times
+    /// Also verify against checkpoints kept outside the mesh: a JSON file from --export, or the response of GET
+    /// /meshkit/audit/checkpoints (repeatable)
     #[arg(long = "checkpoint", value_name = "FILE", value_parser = crate::values::input_file())]
     checkpoints: Vec<PathBuf>,
-    /// Write the newest checkpoint that holds to a file, to check against later; `-` is standard output
+    /// Write the newest verified checkpoint to a file, to verify against later; `-` is standard output
     #[arg(long, value_name = "FILE", value_parser = crate::values::path())]
     export: Option<PathBuf>,
-    /// Check this export instead of the mesh, which is not asked for anything; signatures by the CA of --ca or of the
-    /// context
+    /// Verify this export offline instead of the mesh. Signatures are checked against the CA from --ca or the context
     #[arg(long, value_name = "FILE", value_parser = crate::values::input_file())]
     file: Option<PathBuf>,
 }
 
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     if let Some(path) = args.export.as_deref().filter(|path| !is_pipe(path)) {
-        replaceable(path)?;
+        check_replaceable(path)?;
     }
     let mut exported = Vec::new();
     for path in &args.checkpoints {
@@ -44,7 +43,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     }
     let ca = match (&args.file, app.context()) {
         (_, Ok(context)) => context.read_ca()?,
-        // Without a context there is no CA, which is said below.
+        // Without a context there is no CA. `show` warns about that.
         (Some(_), Err(_)) => None,
         (None, Err(failure)) => return Err(failure),
     };
@@ -54,7 +53,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         None => audit::verify(&app.client()?, ca.as_deref(), &exported, show_progress).await,
         Some(file) => {
             let open = || api_input::text::open(file);
-            audit::verify_export(open, ca.as_deref(), &exported, show_progress).map_err(of_a_file)
+            audit::verify_export(open, ca.as_deref(), &exported, show_progress).map_err(with_file_hint)
         }
     };
     bar.finish_and_clear();
@@ -65,20 +64,20 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     show(app, &report)
 }
 
-/// What to do about a file that does not hold is not what to do about a mesh.
-fn of_a_file(error: api_client::Error) -> api_client::Error {
+/// Replaces the hint of `audit_broken` with one that applies to an exported file.
+fn with_file_hint(error: api_client::Error) -> api_client::Error {
     match error.code() {
         "audit_broken" => api_client::Error::local(
             "audit_broken",
             tonic::Code::DataLoss,
             error.detail(),
-            "keep the file; check the mesh itself (`mesh audit verify`), and export the same time once more to compare",
+            "keep the file; verify the mesh itself (`mesh audit verify`), then export the same time range again and compare",
         ),
         _ => error,
     }
 }
 
-/// One checkpoint, or a page of them.
+/// Reads a file that holds one checkpoint or a page of checkpoints.
 fn read(path: &Path) -> Result<Vec<AuditCheckpoint>, Failure> {
     let shown = path.display();
     let cannot = |why: String| {
@@ -102,8 +101,8 @@ async fn export(app: &mut App<'_>, path: &Path, report: &Report) -> Result<(), F
     let Some(checkpoint) = &report.newest_checkpoint else {
         return Err(Failure::found(
             "not_found",
-            "the trail holds, but has no checkpoint to export yet",
-            "try again later: the leader signs one every so often",
+            "the audit trail is valid, but has no checkpoint to export yet",
+            "try again later: the leader signs checkpoints periodically",
         ));
     };
     let mut file = Destination::open(app, path, true, Content::Text).await?;
@@ -111,19 +110,19 @@ async fn export(app: &mut App<'_>, path: &Path, report: &Report) -> Result<(), F
     file.finish(app)
 }
 
-/// An earlier checkpoint is replaced, as whoever keeps the newest one wants; nothing else is.
-fn replaceable(path: &Path) -> Result<(), Failure> {
+/// Fails if the file exists and is not a checkpoint. Overwriting a checkpoint is the normal way to keep the newest one.
+fn check_replaceable(path: &Path) -> Result<(), Failure> {
     if path.symlink_metadata().is_err() || read(path).is_ok() {
         return Ok(());
     }
     Err(Failure::found(
         "already_exists",
-        format!("{} is there already, and is no checkpoint", path.display()),
+        format!("{} already exists and is not a checkpoint", path.display()),
         "name another file",
     ))
 }
 
-/// The report as scripts read it.
+/// Machine-readable form of the report.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Document<'a> {
@@ -163,7 +162,7 @@ fn show(app: &mut App<'_>, report: &Report) -> Result<(), Failure> {
         Format::Jsonl => json::document_line(&document)?,
         Format::Yaml => json::document_yaml(&document)?,
         Format::Name => format!("audit/{}\n", report.last_revision),
-        Format::Table | Format::Wide => people(app, report),
+        Format::Table | Format::Wide => render_report(app, report),
     };
     app.text(&text)?;
     if !report.signatures_checked {
@@ -182,7 +181,7 @@ fn show(app: &mut App<'_>, report: &Report) -> Result<(), Failure> {
     Ok(())
 }
 
-fn people(app: &App<'_>, report: &Report) -> String {
+fn render_report(app: &App<'_>, report: &Report) -> String {
     let covered = match report.covered_through {
         Some(revision) => match report.checkpoints + report.exported_matched {
             1 => format!("signed through revision {revision} by 1 checkpoint"),
@@ -192,7 +191,7 @@ fn people(app: &App<'_>, report: &Report) -> String {
     };
     let begins = match (report.anchored, report.first_revision) {
         (true, 1) => "at the mesh's beginning",
-        (true, _) => "behind a signed checkpoint",
+        (true, _) => "after a signed checkpoint",
         (false, _) => "where older records were pruned",
     };
     let mut lines: Vec<(&str, table::Text)> = vec![
@@ -219,7 +218,7 @@ fn people(app: &App<'_>, report: &Report) -> String {
     let colour = app.streams.colour;
     format!(
         "{}\n{}",
-        style::paint(colour, style::GREEN, "the audit trail holds"),
+        style::paint(colour, style::GREEN, "the audit trail is valid"),
         table::details(&lines, colour)
     )
 }

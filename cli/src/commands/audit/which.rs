@@ -1,30 +1,30 @@
-//! Which records of the trail: the flags that listing and watching share.
+//! Filter flags that `mesh audit list` and `mesh audit tail` share.
 
 use proto::v1::audit_record::Outcome;
 
 use crate::{app::App, failure::Failure, filters};
 
-/// Which records.
+/// Filters for audit records.
 #[derive(Debug, clap::Args)]
-pub struct Which {
-    /// Only what this subject did, or asked for
+pub struct AuditFilter {
+    /// Only actions that this subject performed or requested
     #[arg(long, value_name = "SUBJECT", default_value = "", hide_default_value = true)]
     pub actor: String,
-    /// Only what was done to this record: peer/p1, or p1
+    /// Only actions on this record: peer/p1, or p1
     #[arg(long, value_name = "KIND/ID", default_value = "", hide_default_value = true)]
     pub target: String,
-    /// Only this action: peers.drain
+    /// Only this action, such as peers.drain
     #[arg(long, value_name = "ACTION", default_value = "", hide_default_value = true)]
     pub action: String,
     /// Only this outcome: applied, rejected, replayed or staged
     #[arg(long, value_name = "OUTCOME", value_parser = outcome)]
     pub outcome: Option<Outcome>,
-    /// Only what was done under this ticket
+    /// Only actions under this ticket
     #[arg(long, value_name = "ID", default_value = "", hide_default_value = true)]
     pub ticket: String,
 }
 
-impl Which {
+impl AuditFilter {
     /// Notes the filters that are likely to match nothing.
     pub fn explain(&self, app: &mut App<'_>) -> Result<(), Failure> {
         filters::note_case(app, "--actor", &self.actor)?;

@@ -8,18 +8,18 @@ use crate::{
     output::{Format, clean, json, style, table},
 };
 
-/// What the caller would like to do.
+/// Arguments of `mesh auth can-i`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// An action, such as peers.drain, or a scope, such as mesh.operate
     #[arg(required_unless_present = "list")]
     what: Option<String>,
-    /// Everything that there is to do, and whether the caller may
+    /// List all actions, and whether you may perform each
     #[arg(long, conflicts_with = "what")]
     list: bool,
 }
 
-/// Answers yes or no, and fails with exit code 1 on no.
+/// Prints yes or no. Exits with code 1 on no.
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let Some(what) = args.what.filter(|_| !args.list) else {
         return list(app).await;
@@ -58,7 +58,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     Err(Failure::found(
         "denied",
         format!(
-            "{} may not {}: it needs {}, held is {held}",
+            "{} may not {}: it needs {}, but the credential has {held}",
             clean(&answer.principal),
             clean(&what),
             clean(&answer.needed)

@@ -8,21 +8,21 @@ use crate::{
     output::{Format, json},
 };
 
-/// Whose, and why.
+/// Arguments of `mesh auth revoke-sessions`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Whose sessions: the caller's own where nobody is named; anybody else's take mesh.admin
+    /// The principal whose sessions end; ending another principal's requires mesh.admin [default: your own]
     #[arg(default_value = "", hide_default_value = true, value_parser = crate::values::words)]
     principal: String,
-    /// Why, for the audit trail
+    /// Reason, recorded in the audit trail
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true, value_parser = crate::values::words)]
     reason: String,
-    /// Change ticket, for the audit trail
+    /// Change ticket, recorded in the audit trail
     #[arg(long, value_name = "ID", default_value = "", hide_default_value = true, value_parser = crate::values::words)]
     ticket: String,
 }
 
-/// Ends them on all nodes.
+/// Ends the sessions on all nodes.
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let Args {
         principal,

@@ -14,26 +14,26 @@ use crate::{
     values::Freshness,
 };
 
-/// Where to, and why.
+/// Arguments of `mesh backup save`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The file to write; `-` is standard output. Until it is whole it is called FILE.part
+    /// Output file; `-` is standard output. It is named FILE.part until it is complete
     #[arg(value_parser = crate::values::path())]
     file: PathBuf,
-    /// Replace the file if there is one
+    /// Overwrite the file if it exists
     #[arg(long)]
     force: bool,
-    /// Why, for the audit trail
+    /// Reason, recorded in the audit trail
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true, value_parser = crate::values::words)]
     reason: String,
-    /// Change ticket, for the audit trail
+    /// Change ticket, recorded in the audit trail
     #[arg(long, value_name = "ID", default_value = "", hide_default_value = true, value_parser = crate::values::words)]
     ticket: String,
 }
 
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let client = app.client()?;
-    // A place to write to before anything is asked for: taking a backup is recorded.
+    // Open the destination first, because every backup request is audited.
     let mut file = Destination::open(app, &args.file, args.force, Content::Binary).await?;
     let bar = progress::line(app);
     let request = SaveBackupRequest {
@@ -45,7 +45,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let mut stream = begun.map_err(|error| without_quorum(error, freshness))?;
     let mut receiver = Receiver::new();
     let mut bytes = 0;
-    while let Some(chunk) = stream.next().await.map_err(|error| broke_off(error, &file))? {
+    while let Some(chunk) = stream.next().await.map_err(|error| download_interrupted(error, &file))? {
         receiver.take(&chunk.data)?;
         file.write(app, &chunk.data)?;
         bytes += chunk.data.len() as u64;
@@ -55,21 +55,21 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let (header, end) = receiver.finish()?;
     file.finish(app)?;
     bar.finish_and_clear();
-    show(app, "the backup is whole", &Document::new(&args.file, &header, end))
+    show(app, "the backup is complete", &Document::new(&args.file, &header, end))
 }
 
-/// Where nobody leads, a node's own state is still to be had.
+/// Suggests `--consistency local` if the error may mean that there is no leader.
 fn without_quorum(error: Error, asked: Freshness) -> Failure {
-    let nobody = matches!(error.code(), "unavailable" | "not_leader" | "deadline_exceeded");
-    if !nobody || asked == Freshness::Local {
+    let is_leaderless = matches!(error.code(), "unavailable" | "not_leader" | "deadline_exceeded");
+    if !is_leaderless || asked == Freshness::Local {
         return error.into();
     }
-    let more = "; where there is no quorum, --consistency local takes what one node has";
+    let more = "; without a quorum, use --consistency local to back up one node's state";
     Failure::Problem(error.with_detail(more))
 }
 
-/// A download does not go on where it broke off: every backup is of a revision of its own.
-fn broke_off(error: Error, file: &Destination) -> Failure {
+/// Adds a hint to an interrupted download. It cannot be resumed, because each backup is taken at its own revision.
+fn download_interrupted(error: Error, file: &Destination) -> Failure {
     let error = error.with_detail(file.unfinished());
-    Failure::Problem(error.or_hint("run the command again, at another node if need be"))
+    Failure::Problem(error.or_hint("run the command again, against another node if necessary"))
 }

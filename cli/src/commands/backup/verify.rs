@@ -12,7 +12,7 @@ use api_input::standard::is_input;
 use super::{Document, Verified, mebibytes, show};
 use crate::{app::App, failure::Failure, progress};
 
-/// Which file.
+/// Arguments of `mesh backup verify`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The backup; `-` is standard input
@@ -20,7 +20,7 @@ pub struct Args {
     file: PathBuf,
 }
 
-/// The file, and how long it is where that is known. It is read once, so nothing is kept of standard input.
+/// Opens the file and returns its length, if known. It is read only once, so standard input is not buffered.
 fn open(path: &Path) -> io::Result<(Box<dyn Read + Send>, Option<u64>)> {
     if is_input(path) {
         return Ok((Box::new(io::stdin()), None));
@@ -34,13 +34,13 @@ fn open(path: &Path) -> io::Result<(Box<dyn Read + Send>, Option<u64>)> {
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let (file, length) = open(&args.file).map_err(|error| {
         Failure::usage(
-            format!("{} cannot be read: {error}", args.file.display()),
+            format!("cannot read {}: {error}", args.file.display()),
             "name a file that `mesh backup save` wrote",
         )
     })?;
     let bar = progress::line(app);
     let shown = bar.clone();
-    // It blocks; an interrupt is to be heard meanwhile.
+    // Verification blocks, so it runs on another thread to keep Ctrl-C working.
     let checked = tokio::task::spawn_blocking(move || {
         backup::verify(file, |bytes| {
             let all = length.map_or_else(String::new, |length| format!(" of {}", mebibytes(length)));
@@ -61,5 +61,5 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         anchored: contents.anchored,
         checkpoints: contents.checkpoints,
     });
-    show(app, "the backup is whole and holds together", &document)
+    show(app, "the backup is complete and consistent", &document)
 }

@@ -15,17 +15,17 @@ use crate::{
     mutation::{self, Effect, MutationArgs},
 };
 
-/// A descriptor is never larger.
+/// Maximum size of a descriptor file.
 const FILE_MEBIBYTES_MAX: u64 = 1;
 
-/// The descriptor, whole: what is not said is not kept.
+/// The complete descriptor. Omitted fields are not kept.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The cluster's id: [a-z0-9]([a-z0-9._-]{0,62}[a-z0-9])?
     #[arg(required_unless_present = "file")]
     id: Option<String>,
-    /// Read the descriptor from a JSON, YAML or TOML file, as `mesh clusters get` writes it; `-` is standard input. The
-    /// file's etag, if any, stands for --if-match
+    /// Read the descriptor from a JSON, YAML or TOML file, as `mesh clusters get` writes it; `-` is standard input. An
+    /// etag in the file acts as --if-match
     #[arg(
         short,
         long,
@@ -34,32 +34,32 @@ pub struct Args {
         conflicts_with_all = ["region", "state", "priority", "fencing", "endpoint", "owner", "annotation"]
     )]
     file: Option<PathBuf>,
-    /// Its region
+    /// The cluster's region
     #[arg(long, value_name = "REGION", default_value = "", hide_default_value = true)]
     region: String,
-    /// What it shall be: passive or maintenance [default: as it is]
+    /// Desired state: passive or maintenance [default: unchanged]
     #[arg(long, value_name = "STATE", value_parser = state)]
     state: Option<State>,
-    /// Which passive cluster to promote first: the lowest, 0 to 1000 [default: 100]
+    /// Failover priority, 0 to 1000; the passive cluster with the lowest is promoted first [default: 100]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=1_000))]
     priority: Option<u32>,
-    /// How an emergency promotion makes sure that the old active cluster takes no more: manual or lease [default: manual]
+    /// Method by which an emergency promotion fences the old active cluster: manual or lease [default: manual]
     #[arg(long, value_name = "HOW", value_parser = fencing)]
     fencing: Option<Fencing>,
-    /// Where other clusters reach it for replication; may be given several times
+    /// Address at which other clusters reach it for replication (repeatable)
     #[arg(long = "replication-endpoint", value_name = "HOST:PORT", value_parser = api_input::address::bracket)]
     endpoint: Vec<String>,
-    /// Who answers for it; may be given several times, at least once
+    /// Person or team responsible for it (repeatable; at least one is required)
     #[arg(long, value_name = "NAME")]
     owner: Vec<String>,
-    /// A free attribute; may be given several times
+    /// Free-form annotation (repeatable)
     #[arg(long, value_name = "KEY=VALUE", value_parser = labels::pair)]
     annotation: Vec<(String, String)>,
     #[command(flatten)]
     mutation: MutationArgs,
 }
 
-/// A cluster's state by its word.
+/// Parses a cluster state.
 pub(super) fn state(text: &str) -> Result<State, String> {
     match State::from_str_name(&text.to_ascii_uppercase()) {
         Some(state) if state != State::Unspecified => Ok(state),
@@ -103,7 +103,7 @@ pub async fn run(app: &mut App<'_>, mut args: Args) -> Result<(), Failure> {
     Ok(())
 }
 
-/// What a file says, and the ETag of what it was made from. What the mesh itself keeps of a cluster is left aside.
+/// Returns the request that a file describes, and the file's ETag. Fields that the mesh manages are ignored.
 fn from_file(path: &Path, id: Option<&str>) -> Result<(ApplyClusterRequest, String), Failure> {
     let cannot = |why: String| {
         Failure::usage(
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn toml_and_json_say_the_same() {
+    fn toml_and_json_give_the_same_request() {
         let json = r#"{"id": "eu", "owners": ["sre"], "fencing": "LEASE", "etag": "e1", "version": 3,
             "apiEndpoints": ["https://eu:7401"], "operation": "op-1", "readiness": "READY",
             "annotations": {"a": "b"}, "createdAt": "2026-01-01T00:00:00Z"}"#;
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_refused() {
+    fn invalid_descriptor_is_a_usage_error() {
         for (text, id) in [
             ("{", None),
             ("id = ", None),

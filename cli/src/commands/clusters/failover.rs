@@ -24,7 +24,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// Flags of every failover.
 #[derive(Debug, clap::Args)]
 pub(super) struct FailoverArgs {
-    /// The cluster's id once more: this is hard to take back
+    /// Repeat the cluster's id to confirm; a failover is hard to undo
     #[arg(long, value_name = "ID", default_value = "", hide_default_value = true)]
     pub(super) confirm: String,
     #[command(flatten)]
@@ -101,7 +101,7 @@ where
 
 /// Waits for the failover `operation`, carries its hand-over if that is stuck, and prints cluster `id`.
 pub(super) async fn finish(app: &mut App<'_>, id: &str, operation: &str, args: &FailoverArgs) -> Result<(), Failure> {
-    // The operation ends in another cluster than it began in.
+    // The operation starts in one cluster and ends in another.
     let client = app.client()?.in_any_cluster();
     let mut note = None;
     let carrying = async {
@@ -113,7 +113,7 @@ pub(super) async fn finish(app: &mut App<'_>, id: &str, operation: &str, args: &
                     std::future::pending::<()>().await;
                 }
                 Ok(None) => {}
-                Err(error) => note = Some(format!("cannot carry the hand-over: {}", error.detail())),
+                Err(error) => note = Some(format!("cannot deliver the hand-over: {}", error.detail())),
             }
         }
     };
@@ -174,7 +174,7 @@ fn show_dry_run(
         app.text(&format!("If {} is back soon, waiting loses nothing. ", clean(&active)))?;
     }
     let command = app.with_connection_flags(&command(kind, &id, preview.loss.is_some(), args));
-    Ok(app.line(&format!("To go on:\n  {command}"))?)
+    Ok(app.line(&format!("To continue:\n  {command}"))?)
 }
 
 /// Returns the command that carries out a dry run.

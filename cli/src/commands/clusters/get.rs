@@ -4,7 +4,7 @@ use proto::v1::GetClusterRequest;
 
 use crate::{app::App, failure::Failure, listing};
 
-/// Which cluster.
+/// Arguments of `mesh clusters get`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The cluster's id

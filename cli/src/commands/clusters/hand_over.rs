@@ -7,7 +7,7 @@ use proto::v1::{DeliverHandOverRequest, Failover, GetHandOverRequest, GetReplica
 
 use crate::mutation::MutationArgs;
 
-/// The time limit of the look for a running failover. It delays the report of an unreachable mesh.
+/// Timeout of the lookup of a running failover. It delays the report of an unreachable mesh.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Delivers the hand-over of the running failover, if `is_meant` selects it. Returns that failover if it was delivered.

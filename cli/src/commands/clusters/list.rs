@@ -10,7 +10,7 @@ use crate::{
     watching::{self, ListWatch},
 };
 
-/// Which clusters.
+/// Arguments of `mesh clusters list`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Only clusters in this state: active, passive, draining or maintenance

@@ -14,14 +14,14 @@ use crate::{app::App, failure::Failure};
 pub struct Args {
     /// The cluster's id
     id: String,
-    /// Take over without the active cluster, which is down or cut off. See the loss first, with --dry-run
+    /// Take over without the active cluster, which is down or unreachable. Check the data loss first with --dry-run
     #[arg(long)]
     emergency: bool,
-    /// With --emergency: accept that writes which were not replicated are cut off
+    /// With --emergency: accept the loss of writes that were not replicated
     #[arg(long, requires = "emergency")]
     allow_data_loss: bool,
-    /// With --emergency: `manual` overrides the lease, and you vouch that the old active cluster is stopped [default: the
-    /// fencing in force]
+    /// With --emergency: `manual` overrides the lease; you guarantee that the old active cluster is stopped [default:
+    /// the current fencing]
     #[arg(long, value_name = "HOW", value_parser = super::apply::fencing, requires = "emergency")]
     fencing: Option<Fencing>,
     #[command(flatten)]

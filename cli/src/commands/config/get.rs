@@ -4,7 +4,7 @@ use proto::v1::GetConfigRequest;
 
 use crate::{app::App, failure::Failure, listing, output::clean};
 
-/// Which setting.
+/// Arguments of `mesh config get`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The setting's name, such as limits.peers
@@ -18,7 +18,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         Failure::found(
             "not_found",
             format!("there is no setting `{}`", clean(&args.name)),
-            "`mesh config list` shows which there are",
+            "see `mesh config list`",
         )
     })?;
     listing::one(app, setting)

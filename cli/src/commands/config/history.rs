@@ -9,7 +9,7 @@ use crate::{
     listing::{self, Coverage},
 };
 
-/// How many versions, newest first, as far back as history is kept.
+/// Arguments of `mesh config history`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]

@@ -11,10 +11,10 @@ use crate::{
     watching::{self, ListWatch},
 };
 
-/// Which settings.
+/// Arguments of `mesh config list`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Only those that were set
+    /// Only settings that were set explicitly
     #[arg(long, conflicts_with = "watch")]
     set: bool,
     #[command(flatten)]
@@ -45,7 +45,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     match app.format() {
         Format::Json | Format::Yaml => listing::one(app, &config),
         Format::Table | Format::Wide | Format::Jsonl | Format::Name => {
-            // The mesh lists them in the order in which they came to be; people look for a name.
+            // The mesh lists settings in the order they were introduced, but users look them up by name.
             config.items.sort_by(|one, other| one.name.cmp(&other.name));
             listing::write(app, &config.items)
         }

@@ -10,10 +10,10 @@ use crate::{
     output::Format,
 };
 
-/// Which settings to go back to. What they are becomes a new version.
+/// Arguments of `mesh config rollback`. The restored settings become a new version.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The settings as they were at this revision; `mesh config history` shows which there are
+    /// The revision whose settings to restore; see `mesh config history`
     #[arg(value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
     to: u64,
     #[command(flatten)]

@@ -12,14 +12,14 @@ use crate::{
     mutation::{self, Effect, MutationArgs},
 };
 
-/// What to set and what to return to its default. Settings that are not named stay.
+/// Arguments of `mesh config set`. Settings that are not named stay unchanged.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// A whole number, a duration such as 15m or 1h30m, a percentage such as 20% or 0.5%, HOST:PORT, or a word such as admin or auto:
-    /// whichever the setting takes. A duration without a unit is in milliseconds
+    /// Depending on the setting: an integer, a duration (15m, 1h30m), a percentage (20%, 0.5%), HOST:PORT, or a word
+    /// (admin, auto). A duration without a unit is in milliseconds
     #[arg(value_name = "NAME=VALUE", value_parser = pair, required_unless_present = "reset")]
     settings: Vec<(String, String)>,
-    /// Return a setting to its default; may be given several times
+    /// Reset a setting to its default (repeatable)
     #[arg(long, value_name = "NAME")]
     reset: Vec<String>,
     #[command(flatten)]
@@ -52,7 +52,7 @@ fn pair(text: &str) -> Result<(String, String), String> {
     labels::pair(text).map_err(|_| "write NAME=VALUE without spaces, such as limits.peers=8000".to_owned())
 }
 
-/// Values go as they were written: which of them is a duration, the mesh knows.
+/// Builds the patch. Values are sent as text, because only the mesh knows each setting's type.
 fn settings(set: Vec<(String, String)>, reset: Vec<String>) -> Result<BTreeMap<String, Value>, Failure> {
     let set = set.into_iter().map(|(name, value)| (name, Kind::StringValue(value)));
     let reset = reset.into_iter().map(|name| (name, Kind::NullValue(0)));

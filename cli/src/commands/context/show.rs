@@ -9,7 +9,7 @@ use crate::{
     output::{Format, Look, clean, json, table},
 };
 
-/// How much to show.
+/// Arguments of `mesh context show`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Show where each value came from: flag, environment, file or default
@@ -17,7 +17,7 @@ pub struct Args {
     show_origin: bool,
 }
 
-/// A setting as it is shown. A token is never shown, only that there is one.
+/// One setting of the context. A token's value is never shown.
 struct Setting {
     name: &'static str,
     value: Value,

@@ -10,31 +10,31 @@ use crate::{
     app::App,
     failure::Failure,
     listing,
-    nodes::{self, Answered},
+    nodes::{self, NodeResult},
     output::{Format, Show, clean, json, table},
     values,
 };
 
-/// What to log, where, and for how long.
+/// Arguments of `mesh debug log-level`.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_long_help = "A filter is a level (off, error, warn, info, debug, trace), exceptions by part \
-    (raft=debug, api_server=trace, access=off), or both: info,raft=debug. The change and who asked for it are in the node's log."
+    after_long_help = "A filter is a level (off, error, warn, info, debug, trace), overrides by component \
+    (raft=debug, api_server=trace, access=off), or both: info,raft=debug. The node logs the change and who requested it."
 )]
 pub struct Args {
     /// The filter: debug, or info,raft=debug
     #[arg(required_unless_present = "reset")]
     filter: Option<String>,
-    /// Go back to the configured filter now
+    /// Restore the configured filter now
     #[arg(long, conflicts_with_all = ["filter", "for_"])]
     reset: bool,
-    /// For how long, 1s to 24h; then the node goes back by itself [default: 10m]
+    /// Time until the node restores its configured filter, 1s to 24h [default: 10m]
     #[arg(long = "for", id = "for_", value_name = "DURATION", value_parser = values::duration, allow_hyphen_values = true)]
     for_: Option<Duration>,
-    /// This node [default: whichever of the endpoints answers]
+    /// The node to change [default: the first endpoint that responds]
     #[arg(long, value_name = "ID", conflicts_with = "all", value_parser = clap::value_parser!(u64).range(1..))]
     node: Option<u64>,
-    /// Every node of the cluster
+    /// Change every node of the cluster
     #[arg(long)]
     all: bool,
 }
@@ -63,7 +63,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     listing::one(app, &level)
 }
 
-fn show_all(app: &mut App<'_>, answers: Vec<Answered<LogLevel>>) -> Result<(), Failure> {
+fn show_all(app: &mut App<'_>, answers: Vec<NodeResult<LogLevel>>) -> Result<(), Failure> {
     let (mut levels, mut failed): (Vec<LogLevel>, Vec<(Node, api_client::Error)>) = (Vec::new(), Vec::new());
     for (node, answer) in answers {
         match answer {
@@ -94,19 +94,19 @@ fn show_all(app: &mut App<'_>, answers: Vec<Answered<LogLevel>>) -> Result<(), F
     };
     let also = match failed.len() {
         1 => String::new(),
-        more => format!(", nor did {} more", more - 1),
+        more => format!(" and {} more", more - 1),
     };
     Err(Failure::found(
         error.code(),
-        format!("node {} did not do it{also}: {}", node.id, clean(error.detail())),
-        "the nodes that are shown did; name one that did not with --node to try it again",
+        format!("cannot set the log level on node {}{also}: {}", node.id, clean(error.detail())),
+        "the nodes shown were changed; retry each of the others with --node",
     ))
 }
 
 fn values(levels: &[LogLevel]) -> Result<Vec<serde_json::Value>, Failure> {
     let values = levels.iter().map(|level| {
         proto::json::to_value(level)
-            .map_err(|error| Failure::found("internal", format!("the answer cannot be written: {error}"), ""))
+            .map_err(|error| Failure::found("internal", format!("cannot format the response: {error}"), ""))
     });
     values.collect()
 }

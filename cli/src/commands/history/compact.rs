@@ -9,14 +9,14 @@ use crate::{
     app::App, failure::Failure, history_loss, listing, mutation::MutationArgs, output::Format, preview, prompt,
 };
 
-/// How much to keep.
+/// Arguments of `mesh history compact`.
 #[derive(Debug, clap::Args)]
 #[command(group(clap::ArgGroup::new("kept").required(true).args(["to", "keep"])))]
 pub struct Args {
-    /// The oldest revision that has to be kept
+    /// The oldest revision to keep
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
     to: Option<u64>,
-    /// How far back history has to be kept, such as 12h or 7d
+    /// The period of history to keep, such as 12h or 7d
     #[arg(long, value_name = "DURATION", value_parser = crate::values::duration)]
     keep: Option<Duration>,
     #[command(flatten)]
@@ -42,7 +42,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         true => lost(&client, &request).await,
         false => String::new(),
     };
-    let question = format!("Let go of all history and audit {what}? {loss}It cannot be had back.");
+    let question = format!("Delete all history and audit {what}? {loss}This cannot be undone.");
     prompt::confirm(app, !asks, &question).await?;
     let answer = client.compact_history(request).await?;
     if args.mutation.dry_run && preview::document(app, &answer.message, &answer.meta)? {
@@ -64,7 +64,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     preview::checks(app, &answer.meta)
 }
 
-/// Says which history would be deleted; empty if none would. A refusal is reported by the compaction itself.
+/// Describes the history that would be deleted, if any. Ignores a rejection, which the real request reports.
 async fn lost(client: &Client, request: &CompactHistoryRequest) -> String {
     let look = CompactHistoryRequest {
         dry_run: true,

@@ -4,7 +4,7 @@ use proto::v1::GetHistoryRequest;
 
 use crate::{app::App, failure::Failure, listing};
 
-/// Nothing to choose.
+/// Arguments of `mesh history show`.
 #[derive(Debug, clap::Args)]
 pub struct Args {}
 

@@ -4,7 +4,7 @@ use proto::v1::GetStatusRequest;
 
 use crate::{app::App, failure::Failure};
 
-/// Nothing to choose.
+/// Arguments of `mesh leader show`.
 #[derive(Debug, clap::Args)]
 pub struct Args {}
 

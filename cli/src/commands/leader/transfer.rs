@@ -5,10 +5,10 @@ use proto::v1::TransferLeadershipRequest;
 
 use crate::{app::App, change::ChangeArgs, failure::Failure, output::Format};
 
-/// To whom.
+/// Arguments of `mesh leader transfer`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The node that shall lead [default: the voter that is the least behind]
+    /// The new leader [default: the most up-to-date voter]
     #[arg(long, value_name = "NODE", value_parser = clap::value_parser!(u64).range(1..))]
     to: Option<u64>,
     #[command(flatten)]
@@ -27,7 +27,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     match (&status.leader, app.format(), args.change.dry_run) {
         (_, Format::Table, true) => {
             let to = args.to.map_or_else(
-                || "the voter that is the least behind".to_owned(),
+                || "the most up-to-date voter".to_owned(),
                 |to| format!("node/{to}"),
             );
             Ok(app.line(&format!("{to} would lead (dry run, nothing was changed)"))?)

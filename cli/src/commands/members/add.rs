@@ -5,16 +5,16 @@ use proto::v1::AddMemberRequest;
 
 use crate::{app::App, change::ChangeArgs, failure::Failure};
 
-/// Which node, and where it is.
+/// Arguments of `mesh members add`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The node's number, as its configuration has it
+    /// The node's number, from its configuration
     #[arg(value_name = "NODE", value_parser = super::number())]
     node: u64,
-    /// Where its API is
+    /// The node's API address
     #[arg(long, value_name = "HOST:PORT", value_parser = api_input::address::bracket)]
     api: String,
-    /// Where other nodes reach it
+    /// The node's Raft address
     #[arg(long, value_name = "HOST:PORT", value_parser = api_input::address::bracket)]
     raft: String,
     #[command(flatten)]

@@ -19,16 +19,16 @@ use crate::{
     output::{Format, clean, json, time},
 };
 
-/// Which node, and for how long.
+/// Arguments of `mesh members invite`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The number that the new node shall have [default: the lowest that was never used]
+    /// The new node's number [default: the lowest that was never used]
     #[arg(value_name = "NODE", value_parser = super::number())]
     node: Option<u64>,
-    /// How long the token is good
+    /// Lifetime of the token
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = crate::values::duration, allow_hyphen_values = true)]
     ttl: Duration,
-    /// Write the token to this new file, readable only by you, instead of showing it; `-` is standard output
+    /// Write the token to this new file, readable only by you, instead of printing it; `-` is standard output
     #[arg(long, value_name = "FILE", value_parser = crate::values::path())]
     out: Option<PathBuf>,
     #[command(flatten)]
@@ -36,7 +36,7 @@ pub struct Args {
 }
 
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
-    // Before anybody is invited: a token that could not be written would be lost.
+    // Open the file before inviting, because a token that cannot be written is lost.
     let path = args.out.as_deref().filter(|_| !args.change.dry_run);
     let pipe = match path.filter(|path| is_pipe(path)) {
         Some(path) => Some(Destination::open(app, path, false, Content::Text).await?),
@@ -55,7 +55,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         Ok(answer) => answer.message,
         Err(error) => {
             if let Some(path) = path {
-                // It is empty, and of no use to anybody.
+                // The file is still empty.
                 drop(std::fs::remove_file(path));
             }
             return Err(error.into());
@@ -78,7 +78,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     written(app, invited, &path.display().to_string())
 }
 
-/// Says who is invited. The token is in the file, and nowhere else.
+/// Prints the invitation without its token, which is only in the file.
 fn written(app: &mut App<'_>, invited: Invitation, place: &str) -> Result<(), Failure> {
     match app.format() {
         Format::Table | Format::Wide => {
@@ -100,7 +100,7 @@ fn written(app: &mut App<'_>, invited: Invitation, place: &str) -> Result<(), Fa
     }
 }
 
-/// The token itself for people, so that it can be piped; the whole answer for programs.
+/// Prints the token alone in table formats, so that it can be piped. Other formats get the whole response.
 fn show(app: &mut App<'_>, invited: &Invitation) -> Result<(), Failure> {
     let text = match app.format() {
         Format::Json => json::pretty(invited)?,
@@ -129,11 +129,11 @@ fn unwritable(path: &Path, error: &std::io::Error) -> Failure {
     match error.kind() {
         std::io::ErrorKind::AlreadyExists => Failure::found(
             "already_exists",
-            format!("{shown} is there already"),
-            "name another file, or remove it: whoever was invited with it needs it",
+            format!("{shown} already exists"),
+            "name another file, or remove this one if no invited node still needs it",
         ),
         _ => Failure::usage(
-            format!("{shown} cannot be written: {error}"),
+            format!("cannot write {shown}: {error}"),
             "name a file in a directory that you may write to",
         ),
     }

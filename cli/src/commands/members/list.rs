@@ -5,7 +5,7 @@ use proto::v1::ListMembersRequest;
 
 use crate::{app::App, failure::Failure};
 
-/// As the cluster has agreed, or as the answering node knows it, where there is no quorum.
+/// Lists the members. With `--consistency local` it shows one node's view, which needs no quorum.
 pub async fn run(app: &mut App<'_>) -> Result<(), Failure> {
     let options = CallOptions {
         consistency: Some(app.freshness().into()),

@@ -5,7 +5,7 @@ use proto::v1::PromoteMemberRequest;
 
 use crate::{app::App, change::ChangeArgs, failure::Failure};
 
-/// Which node.
+/// Arguments of `mesh members promote`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The node's number

@@ -5,13 +5,13 @@ use proto::v1::RemoveMemberRequest;
 
 use crate::{app::App, change::ChangeArgs, failure::Failure, nodes, prompt};
 
-/// Which node.
+/// Arguments of `mesh members remove`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The node's number
     #[arg(value_name = "NODE", value_parser = super::number())]
     node: u64,
-    /// Also where each voter that stays and answers would be needed from then on, because another does not answer
+    /// Remove it even if another voter is down, so that quorum would need every remaining live voter
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -22,11 +22,11 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let client = app.client()?;
     let sure = args.change.yes || args.change.dry_run;
     if !sure && app.streams.can_ask {
-        // Nobody is asked about a node that is not there.
+        // Fail before the prompt if the node is not a member.
         nodes::member(&client, args.node).await?;
     }
     let question = format!(
-        "Remove node {} for good? It ends, and its number cannot be used again.",
+        "Remove node {} permanently? It shuts down, and its number cannot be reused.",
         args.node
     );
     prompt::confirm(app, sure, &question).await?;
@@ -37,6 +37,6 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         ticket: args.change.ticket.clone(),
     };
     let answer = client.call::<RemoveMember>(request, args.change.options()).await?;
-    let words = ("removed for good", "would be removed for good");
+    let words = ("removed permanently", "would be removed permanently");
     super::changed(app, &answer, args.node, &args.change, words)
 }

@@ -17,29 +17,29 @@ use crate::{
     wait::WaitArgs,
 };
 
-/// The namespace to make.
+/// The namespace to create.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The namespace's id: [a-z0-9]([a-z0-9._-]{0,62}[a-z0-9])?
     #[arg(value_parser = values::id)]
     id: String,
-    /// Into how many shards its keys are split, 1 to 65536. This cannot be changed later
+    /// Number of shards, 1 to 65536. This cannot be changed later
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=65_536))]
     shards: u32,
     /// Only processes that join this service hold its shards. This cannot be changed later
     #[arg(long, value_name = "NAME", value_parser = values::id)]
     service: Option<String>,
-    /// exclusive (an owner stops when its lease expires), or affinity (owners keep serving without the control plane, so a
-    /// shard may have two for a while). This cannot be changed later [default: exclusive]
+    /// With exclusive, an owner stops when its lease expires. With affinity, owners keep serving without the control
+    /// plane, so a shard may have two for a while. This cannot be changed later [default: exclusive]
     #[arg(long, value_name = "POLICY", value_parser = ownership)]
     ownership: Option<Ownership>,
-    /// How many peers hold each shard beside its owner, 0 to 6
+    /// Number of replicas per shard in addition to the owner, 0 to 6
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=6))]
     replicas: u32,
-    /// By which preference shards are given to peers: ring, rendezvous or locality [default: rendezvous]
+    /// Placement strategy: ring, rendezvous or locality [default: rendezvous]
     #[arg(long, value_name = "NAME", value_parser = super::strategy)]
     strategy: Option<Strategy>,
-    /// With --strategy locality: the region that owners are preferred in
+    /// With --strategy locality: the preferred region for owners
     #[arg(long, value_name = "REGION", default_value = "", hide_default_value = true)]
     region: String,
     /// Only peers whose labels match hold its shards: zone=a,tier!=test,gpu,!legacy,region in (eu,us),team="web,db"
@@ -138,7 +138,7 @@ async fn explain_owners(app: &mut App<'_>, client: &Client, created: &CreateName
     let Ok(answer) = client.list_peers(request).await else {
         return;
     };
-    // A page may be empty and not be the last.
+    // An empty page is not necessarily the last.
     if answer.message.items.is_empty() && answer.message.next_cursor.is_empty() {
         let (whom, see) = match selector {
             "" => (String::new(), "`mesh peers list`".to_owned()),

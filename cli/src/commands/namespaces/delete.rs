@@ -11,16 +11,16 @@ use crate::{
     wait::WaitArgs,
 };
 
-/// Which namespace.
+/// Arguments of `mesh namespaces delete`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The namespace's id
     #[arg(value_parser = values::id)]
     id: String,
-    /// Although shards are served (needs --confirm)
+    /// Delete it even if shards are being served (needs --confirm)
     #[arg(long)]
     force: bool,
-    /// With --force: the namespace's id once more
+    /// With --force: repeat the namespace's id
     #[arg(long, value_name = "ID", default_value = "", hide_default_value = true)]
     confirm: String,
     #[command(flatten)]
@@ -31,10 +31,10 @@ pub struct Args {
 
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let client = app.client()?;
-    // Whoever forces it names it, which the mesh looks at; that is more than a yes.
+    // `--force` needs `--confirm`, which the mesh checks, so no prompt is needed.
     let sure = args.mutation.yes || args.mutation.dry_run || args.force;
     let question = format!(
-        "Delete namespace {}? Who owns which of its shards is forgotten, and no key of it is served.",
+        "Delete namespace {}? Its shard assignments are deleted, and its keys are no longer served.",
         clean(&args.id)
     );
     prompt::confirm(app, sure, &question).await?;

@@ -11,7 +11,7 @@ use crate::{
     values,
 };
 
-/// Which namespace.
+/// Arguments of `mesh namespaces get`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The namespace's id
@@ -28,7 +28,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let (Format::Table | Format::Wide, Some(revision)) = (app.format(), answer.meta.revision) else {
         return Ok(());
     };
-    // The difference of a revision from itself: what each peer holds, and no shard.
+    // Diffing a revision against itself returns each peer's load and no changes.
     let request = DiffShardsRequest {
         namespace: args.id,
         from_revision: revision,
@@ -43,7 +43,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let peers = Peers::of(&client).await;
     let mut text = distribution::now(&loads, &peers.weights, app.look());
     let namespace = &answer.message;
-    // While it is made or taken away, shards are not all there.
+    // A namespace that is being created or deleted does not have all of its shards.
     if matches!(namespace.phase(), Phase::Active | Phase::Reshaping) {
         let owned: u32 = loads.iter().map(|load| load.owned_after).fold(0, u32::saturating_add);
         text.insert_str(0, &unowned(namespace.shards.saturating_sub(owned), namespace));
@@ -78,7 +78,7 @@ fn unowned(shards: u32, namespace: &Namespace) -> String {
             clean(&namespace.service)
         ),
         shards => format!(
-            "{} {have} no owner: {see} shows who could take them\n",
+            "{} {have} no owner: {see} shows the eligible peers\n",
             count(shards.into(), "shard")
         ),
     }

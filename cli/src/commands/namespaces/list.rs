@@ -10,7 +10,7 @@ use crate::{
     watching::{self, ListWatch},
 };
 
-/// Which namespaces.
+/// Arguments of `mesh namespaces list`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Only namespaces in this phase: creating, active, reshaping or deleting

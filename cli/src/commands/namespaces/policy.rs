@@ -10,7 +10,7 @@ use crate::{
     values,
 };
 
-/// Which namespace, and what its moves are held to from now on. What is not said stays as it is.
+/// Arguments of `mesh namespaces policy`. Omitted values stay unchanged.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The namespace's id
@@ -34,8 +34,9 @@ pub async fn run(app: &mut App<'_>, mut args: Args) -> Result<(), Failure> {
     let client = app.client()?;
     let get = || GetNamespaceRequest { id: args.id.clone() };
     let (mut policy, mut rebalance) = (Policy::default(), None);
-    if !args.policy.is_whole() || !args.rules.is_empty() {
-        // The mesh takes a policy whole: the rest is what it is now, on the condition that it still is.
+    if !args.policy.is_complete() || !args.rules.is_empty() {
+        // The mesh replaces the whole policy. Fill in the current values, and use the ETag to detect a concurrent
+        // change.
         let namespace = client.get_namespace(get()).await?.message;
         args.rules.require_support(&namespace)?;
         rebalance = args.rules.over(namespace.rebalance.unwrap_or_default());

@@ -11,25 +11,25 @@ use crate::{failure::Failure, values};
 #[derive(Debug, Default, Clone, PartialEq, Eq, clap::Args)]
 #[command(next_help_heading = "Rebalancer (if the mesh's setting moves fewer shards, that setting holds)")]
 pub struct RebalanceArgs {
-    /// Let plans move its shards; drains and repairs always do [default: on]
+    /// Allow plans to move its shards; drains and repairs always can [default: on]
     #[arg(long, value_name = "SWITCH", value_parser = PossibleValuesParser::new(["on", "off"]).map(|word| word == "on"))]
     rebalance: Option<bool>,
-    /// The distance from its fair share at which a peer is relieved, 5% to 100%, or `mesh` [default: mesh]
+    /// Deviation from its fair share at which a peer is relieved, 5% to 100%, or `mesh` [default: mesh]
     #[arg(long, value_name = "PERCENT", value_parser = percent)]
     trigger: Option<Override>,
-    /// The distance from its fair share within which a peer is balanced, 2% to 50%, or `mesh` [default: mesh]
+    /// Deviation from its fair share within which a peer counts as balanced, 2% to 50%, or `mesh` [default: mesh]
     #[arg(long, value_name = "PERCENT", value_parser = percent)]
     band: Option<Override>,
-    /// The most of its shards that one plan moves, 1 to 5000, or `mesh` [default: mesh]
+    /// Maximum number of its shards that one plan moves, 1 to 5000, or `mesh` [default: mesh]
     #[arg(long, value_name = "N", value_parser = number)]
     plan_moves: Option<Override>,
-    /// The approvers of a plan that moves its shards, beside the requester [default: none]
+    /// Approvers of a plan that moves its shards, in addition to the requester [default: none]
     #[arg(long, value_name = "RULE", value_parser = ["none", "operator", "admin", "two_admins"])]
     approvals: Option<String>,
     /// The cooldown of a shard after a move for load, 0s to 7d [default: 1h]
     #[arg(long, value_name = "DURATION", value_parser = api_client::duration::parse, allow_hyphen_values = true)]
     shard_rest: Option<Duration>,
-    /// The healthy replicas that a shard needs to move, at most the namespace's replicas [default: 1]
+    /// Healthy replicas that a shard needs before it moves, at most the namespace's replicas [default: 1]
     #[arg(long, value_name = "N")]
     healthy_copies_min: Option<u32>,
     /// The UTC times at which load may move its shards, such as 'Mon-Fri 22:00-06:00; Sat,Sun' [default: always]

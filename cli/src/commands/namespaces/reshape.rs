@@ -12,29 +12,29 @@ use crate::{
     wait::WaitArgs,
 };
 
-/// Which namespace, and what it shall be like. What is not said stays as it is; with nothing said its shards are balanced
-/// over the peers that there are now.
+/// Arguments of `mesh namespaces reshape`. Omitted values stay unchanged. Without flags, shards are balanced over the
+/// current peers.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The namespace's id
     #[arg(value_parser = values::id)]
     id: String,
-    /// By which preference shards are given to peers: ring, rendezvous or locality
+    /// Placement strategy: ring, rendezvous or locality
     #[arg(long, value_name = "NAME", value_parser = super::strategy)]
     strategy: Option<Strategy>,
-    /// The region that owners are preferred in; '' for none
+    /// The preferred region for owners; '' for none
     #[arg(long, value_name = "REGION")]
     region: Option<String>,
     /// Only peers whose labels match hold its shards; '' for all peers
     #[arg(short = 'l', long, value_name = "SELECTOR")]
     selector: Option<String>,
-    /// How many peers hold each shard beside its owner, 0 to 6
+    /// Number of replicas per shard in addition to the owner, 0 to 6
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=6))]
     replicas: Option<u32>,
-    /// It cannot be changed: which key is in which shard would change with it
+    /// Cannot be changed, because keys would map to different shards
     #[arg(long, value_name = "N", hide = true)]
     shards: Option<u32>,
-    /// The largest share of its shards that may move for it beyond what has to [default: the namespace's policy]
+    /// Maximum share of shards that may move beyond the unavoidable ones [default: the namespace's policy]
     #[arg(long, value_name = "SHARE", value_parser = values::share)]
     max_moved: Option<u32>,
     #[command(flatten)]
@@ -59,7 +59,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let question = match !sure && app.streams.can_ask {
         true => question(&client, &request).await?,
         false => format!(
-            "Reshape namespace {}? Its shards are moved to where it wants them then.",
+            "Reshape namespace {}? Its shards move to match the new placement.",
             clean(&args.id)
         ),
     };
@@ -85,7 +85,7 @@ async fn question(client: &Client, request: &ReshapeNamespaceRequest) -> Result<
     Ok(format!("Reshape namespace {}? {said}.", clean(&request.id)))
 }
 
-/// Says how much would move.
+/// Simulates the reshape and describes how many shards would move.
 async fn would_move(client: &Client, request: &ReshapeNamespaceRequest) -> Result<String, Failure> {
     let simulate = SimulateShardsRequest {
         namespace: request.id.clone(),

@@ -10,7 +10,7 @@ use crate::{
     wait::{self, WaitArgs},
 };
 
-/// Which operation, and whether to wait.
+/// Arguments of `mesh operations cancel`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The operation's id

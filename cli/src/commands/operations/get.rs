@@ -4,7 +4,7 @@ use proto::v1::GetOperationRequest;
 
 use crate::{app::App, failure::Failure, listing};
 
-/// Which operation.
+/// Arguments of `mesh operations get`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The operation's id

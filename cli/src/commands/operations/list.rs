@@ -11,7 +11,7 @@ use crate::{
     watching::{self, ListWatch},
 };
 
-/// Which operations.
+/// Arguments of `mesh operations list`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Only operations in this state: running, succeeded, cancelled or failed

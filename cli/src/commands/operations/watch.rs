@@ -12,17 +12,17 @@ use crate::{
     wait,
 };
 
-/// Which operation, and for how long.
+/// Arguments of `mesh operations watch`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The operation's id
     id: String,
-    /// How long to follow it at most
+    /// Maximum time to follow it
     #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = crate::values::duration, allow_hyphen_values = true)]
     timeout: Duration,
 }
 
-/// Tables get a line for every version, `jsonl` a document; the other formats show the operation once it has ended.
+/// Prints every version in table formats and `jsonl`. The other formats print the operation once it has ended.
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     app.end_with_reader();
     let client = app.client()?;

@@ -2,18 +2,18 @@
 
 use proto::v1::CordonPeerRequest;
 
-use super::which::{self, Meant, Which};
+use super::which::{self, Selection, PeerSelector};
 use crate::{
     app::App,
     failure::Failure,
     mutation::{self, Effect, MutationArgs},
 };
 
-/// Which peers.
+/// Arguments of `mesh peers cordon`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    which: Which,
+    which: PeerSelector,
     #[command(flatten)]
     mutation: MutationArgs,
 }
@@ -23,9 +23,9 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let mut request = CordonPeerRequest::default();
     args.mutation.apply(&mut request);
     let call = |id| client.cordon_peer(CordonPeerRequest { id, ..request.clone() });
-    match args.which.meant() {
-        Meant::Several(selector) => which::each(app, &client, &selector, &args.mutation, "cordoned", call).await,
-        Meant::One(id) => {
+    match args.which.selection() {
+        Selection::Several(selector) => which::each(app, &client, &selector, &args.mutation, "cordoned", call).await,
+        Selection::One(id) => {
             mutation::peer(app, &client, &id, &args.mutation, Effect::Changed("cordoned"), || {
                 call(id.clone())
             })

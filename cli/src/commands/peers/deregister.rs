@@ -10,7 +10,7 @@ use crate::{
     prompt,
 };
 
-/// Which peer.
+/// Arguments of `mesh peers deregister`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The peer's id

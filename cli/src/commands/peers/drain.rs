@@ -7,7 +7,7 @@ use proto::v1::{DrainPeerRequest, peer::Status};
 
 use super::{
     drain_many,
-    which::{Meant, Which},
+    which::{Selection, PeerSelector},
 };
 use crate::{
     app::App,
@@ -18,22 +18,23 @@ use crate::{
     wait::{self, WaitArgs},
 };
 
-/// Which peers, on what terms, and whether to wait.
+/// Arguments of `mesh peers drain`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    which: Which,
-    /// With a selector: the most peers that are drained at the same time [default: 1]
+    which: PeerSelector,
+    /// With a selector: maximum number of peers drained at the same time [default: 1]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     at_once: Option<u32>,
-    /// How long it may take, such as 20m. After that the operation fails, says what is left, and peers that are not
-    /// drained are what they were before: cordon them first where they shall not be active again
+    /// Time limit, such as 20m. After it, the operation fails and reports what is left. Peers that are not drained
+    /// return to their previous status: cordon them first if they must not become active again
     #[arg(long, value_name = "DURATION", value_parser = crate::values::duration)]
     deadline: Option<Duration>,
-    /// Do not wait for what cannot be moved, nor keep a cluster's last active peers (scope mesh.admin, needs --confirm)
+    /// Do not wait for work that cannot be moved, and allow draining a cluster's last active peers (scope mesh.admin,
+    /// needs --confirm)
     #[arg(long)]
     force: bool,
-    /// With --force: the peer's id, or the selector, once more
+    /// With --force: repeat the peer's id or the selector
     #[arg(long, value_name = "ID|SELECTOR", default_value = "", hide_default_value = true)]
     confirm: String,
     #[command(flatten)]
@@ -42,8 +43,8 @@ pub struct Args {
     mutation: MutationArgs,
 }
 
-/// On what terms.
-pub struct Terms {
+/// Options of a drain.
+pub struct DrainOptions {
     pub at_once: u32,
     pub deadline: Option<prost_types::Duration>,
     pub force: bool,
@@ -52,19 +53,19 @@ pub struct Terms {
 
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let client = app.client()?;
-    let terms = Terms {
+    let options = DrainOptions {
         at_once: args.at_once.unwrap_or(1),
         deadline: args.deadline.map(crate::values::proto_duration),
         force: args.force,
         confirm: args.confirm,
     };
-    match args.which.meant() {
-        Meant::One(_) if args.at_once.is_some() => Err(Failure::usage(
-            "--at-once speaks of several peers, and one is named",
-            "leave it out, or select them with -l",
+    match args.which.selection() {
+        Selection::One(_) if args.at_once.is_some() => Err(Failure::usage(
+            "--at-once cannot be combined with a peer id",
+            "omit it, or select several peers with -l",
         )),
-        Meant::One(id) => one(app, &client, &id, terms, &args.wait, &args.mutation).await,
-        Meant::Several(selector) => drain_many::run(app, &client, &selector, terms, &args.wait, &args.mutation).await,
+        Selection::One(id) => one(app, &client, &id, options, &args.wait, &args.mutation).await,
+        Selection::Several(selector) => drain_many::run(app, &client, &selector, options, &args.wait, &args.mutation).await,
     }
 }
 
@@ -72,7 +73,7 @@ async fn one(
     app: &mut App<'_>,
     client: &Client,
     id: &str,
-    terms: Terms,
+    options: DrainOptions,
     wait: &WaitArgs,
     args: &MutationArgs,
 ) -> Result<(), Failure> {
@@ -80,14 +81,14 @@ async fn one(
         "Drain peer {}? Everything that it holds is moved to other peers.",
         clean(id)
     );
-    // Whoever forces it names the peer, which the mesh looks at; that is more than a yes.
-    let sure = args.yes || args.dry_run || terms.force;
+    // `--force` needs `--confirm`, which the mesh checks, so no prompt is needed.
+    let sure = args.yes || args.dry_run || options.force;
     prompt::confirm(app, sure, &question).await?;
     let mut request = DrainPeerRequest {
         id: id.to_owned(),
-        deadline: terms.deadline,
-        force: terms.force,
-        confirm: terms.confirm,
+        deadline: options.deadline,
+        force: options.force,
+        confirm: options.confirm,
         ..DrainPeerRequest::default()
     };
     args.apply(&mut request);

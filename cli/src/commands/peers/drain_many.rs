@@ -1,9 +1,9 @@
-//! `mesh peers drain -l SELECTOR`: several peers by one operation of the mesh.
+//! `mesh peers drain -l SELECTOR`: drains several peers in one operation.
 
 use api_client::Client;
 use proto::v1::{DrainPeersRequest, Operation};
 
-use super::drain::Terms;
+use super::drain::DrainOptions;
 use crate::{
     app::App,
     failure::Failure,
@@ -14,30 +14,30 @@ use crate::{
     wait::{self, WaitArgs},
 };
 
-/// The most names on one line of the question.
+/// Maximum number of names per line of the prompt.
 const NAMES_PER_LINE: usize = 8;
 
 pub async fn run(
     app: &mut App<'_>,
     client: &Client,
     selector: &str,
-    terms: Terms,
+    options: DrainOptions,
     wait: &WaitArgs,
     args: &MutationArgs,
 ) -> Result<(), Failure> {
     let mut request = DrainPeersRequest {
         selector: selector.to_owned(),
-        at_once: terms.at_once,
-        deadline: terms.deadline,
-        force: terms.force,
-        confirm: terms.confirm,
+        at_once: options.at_once,
+        deadline: options.deadline,
+        force: options.force,
+        confirm: options.confirm,
         ..DrainPeersRequest::default()
     };
     args.apply(&mut request);
     if args.dry_run {
         return dry_run(app, client, request).await;
     }
-    if !args.yes && !terms.force {
+    if !args.yes && !options.force {
         ask(app, client, &mut request).await?;
     }
     let mut operation = client.drain_peers(request).await?.message;
@@ -55,7 +55,7 @@ pub async fn run(
     Ok(())
 }
 
-/// Asks about exactly the peers that would be drained now, and has the mesh refuse where they are others by then.
+/// Prompts with the peers that currently match. The mesh rejects the request if that set has changed since.
 async fn ask(app: &mut App<'_>, client: &Client, request: &mut DrainPeersRequest) -> Result<(), Failure> {
     let (selector, at_once) = (clean(&request.selector).into_owned(), request.at_once);
     if !app.streams.can_ask {

@@ -4,7 +4,7 @@ use proto::v1::GetPeerRequest;
 
 use crate::{app::App, failure::Failure, listing};
 
-/// Which peer.
+/// Arguments of `mesh peers get`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The peer's id

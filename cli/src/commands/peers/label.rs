@@ -9,7 +9,7 @@ use crate::{
     mutation::{self, Effect, MutationArgs},
 };
 
-/// Which peer, and what to set and remove.
+/// Arguments of `mesh peers label`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The peer's id
@@ -17,7 +17,7 @@ pub struct Args {
     /// KEY=VALUE sets a label, KEY- removes it
     #[arg(value_name = "KEY=VALUE|KEY-", value_parser = labels::change, required_unless_present = "metadata")]
     labels: Vec<Change>,
-    /// The same for metadata; may be given several times
+    /// Set or remove a metadata entry (repeatable)
     #[arg(long, value_name = "KEY=VALUE|KEY-", value_parser = labels::change)]
     metadata: Vec<Change>,
     #[command(flatten)]

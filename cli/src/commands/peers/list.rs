@@ -11,10 +11,10 @@ use crate::{
     watching::{self, ListWatch},
 };
 
-/// Which peers.
+/// Arguments of `mesh peers list`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Only peers of this status: active, cordoned, draining or drained
+    /// Only peers with this status: active, cordoned, draining or drained
     #[arg(long, value_name = "STATUS", value_parser = status)]
     status: Option<Status>,
     /// Only peers of this cluster

@@ -14,28 +14,28 @@ use crate::{
 pub struct Args {
     /// The peer's id: [a-z0-9]([a-z0-9._-]{0,62}[a-z0-9])?
     id: String,
-    /// Where it listens; may be given several times, in order of preference
+    /// The peer's address (repeatable, in order of preference)
     #[arg(long, value_name = "HOST:PORT", value_parser = api_input::address::bracket, required = true)]
     endpoint: Vec<String>,
-    /// The cluster that it belongs to [default: the cluster that answers]
+    /// The peer's cluster [default: the cluster that serves the request]
     #[arg(long, value_name = "ID", default_value = "", hide_default_value = true)]
     cluster: String,
-    /// What it does: gateway, worker …
+    /// The peer's role: gateway, worker …
     #[arg(long, value_name = "ROLE", default_value = "", hide_default_value = true)]
     role: String,
-    /// Its region
+    /// The peer's region
     #[arg(long, value_name = "REGION", default_value = "", hide_default_value = true)]
     region: String,
-    /// Its zone, which `mesh shards` goes by. Selectors see labels only: give it `--label zone=ZONE` too to select by it
+    /// The peer's zone, used by `mesh shards`. Selectors match only labels: add `--label zone=ZONE` to select by zone
     #[arg(long, value_name = "ZONE", default_value = "", hide_default_value = true)]
     zone: String,
-    /// Its share of work, 1 to 10000 [default: 100]
+    /// Relative share of work, 1 to 10000 [default: 100]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     weight: Option<u32>,
-    /// A label that selectors see; may be given several times
+    /// Label for selectors (repeatable)
     #[arg(long, value_name = "KEY=VALUE", value_parser = labels::pair)]
     label: Vec<(String, String)>,
-    /// A free attribute; may be given several times
+    /// Free-form metadata (repeatable)
     #[arg(long, value_name = "KEY=VALUE", value_parser = labels::pair)]
     metadata: Vec<(String, String)>,
     #[command(flatten)]

@@ -8,25 +8,25 @@ use crate::{
     mutation::{self, Effect, MutationArgs},
 };
 
-/// Which peer, and what is said about it from now on. What is not given stays as it is.
+/// Arguments of `mesh peers set`. Omitted values stay unchanged.
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("what").required(true).multiple(true))]
 pub struct Args {
     /// The peer's id
     id: String,
-    /// Its share of work, 1 to 10000; 100 is usual
+    /// Relative share of work, 1 to 10000; 100 is usual
     #[arg(long, value_name = "N", group = "what", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     weight: Option<u32>,
-    /// Its region; '' for none
+    /// The peer's region; '' for none
     #[arg(long, value_name = "REGION", group = "what")]
     region: Option<String>,
-    /// Its zone; '' for none
+    /// The peer's zone; '' for none
     #[arg(long, value_name = "ZONE", group = "what")]
     zone: Option<String>,
-    /// What it does; '' for nothing in particular
+    /// The peer's role; '' for none
     #[arg(long, value_name = "ROLE", group = "what")]
     role: Option<String>,
-    /// Where it listens, instead of what there was; may be given several times, in order of preference
+    /// Replace the peer's addresses (repeatable, in order of preference)
     #[arg(long, value_name = "HOST:PORT", value_parser = api_input::address::bracket, group = "what")]
     endpoint: Vec<String>,
     #[command(flatten)]

@@ -3,7 +3,7 @@
 use api_client::Client;
 use proto::v1::{ListNamespacesRequest, ListShardsRequest, Peer, UndrainPeerRequest, namespace::Phase, peer::Status};
 
-use super::which::{self, Meant, Which};
+use super::which::{self, Selection, PeerSelector};
 use crate::{
     app::App,
     failure::Failure,
@@ -11,11 +11,11 @@ use crate::{
     wait::{self, WaitArgs},
 };
 
-/// Which peers, and whether to wait.
+/// Arguments of `mesh peers undrain`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    which: Which,
+    which: PeerSelector,
     #[command(flatten)]
     wait: WaitArgs,
     #[command(flatten)]
@@ -27,16 +27,16 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let mut request = UndrainPeerRequest::default();
     args.mutation.apply(&mut request);
     let call = |id| client.undrain_peer(UndrainPeerRequest { id, ..request.clone() });
-    let id = match args.which.meant() {
-        // Each is undone by the time that it is answered: there is nothing to wait for.
-        Meant::Several(selector) => {
+    let id = match args.which.selection() {
+        // Each undrain is complete when its response arrives, so there is nothing to wait for.
+        Selection::Several(selector) => {
             which::each(app, &client, &selector, &args.mutation, "undrained", call).await?;
             if !args.mutation.dry_run && !app.format().is_machine() {
                 explain_refill(app, &client, "shards stay with the peers that took them").await;
             }
             return Ok(());
         }
-        Meant::One(id) => id,
+        Selection::One(id) => id,
     };
     if !args.wait.wait || args.mutation.dry_run {
         let answer = mutation::peer(app, &client, &id, &args.mutation, Effect::Changed("undrained"), || {
@@ -70,7 +70,7 @@ async fn owns_nothing(app: &mut App<'_>, client: &Client, peer: &Peer) {
     let Ok(owned) = client.list_shards(request).await else {
         return;
     };
-    // A page may be empty and not be the last.
+    // An empty page is not necessarily the last.
     if owned.message.items.is_empty() && owned.message.next_cursor.is_empty() {
         explain_refill(app, client, &format!("{} owns no shard", peer.id)).await;
     }

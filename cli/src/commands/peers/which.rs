@@ -1,4 +1,4 @@
-//! Which peers a verb works on: one by its id, or all that a selector selects.
+//! Selects the peers that a command acts on: one by id, or all that match a selector.
 
 use std::future::Future;
 
@@ -14,39 +14,38 @@ use crate::{
     output::{Format, clean, json},
 };
 
-/// The most peers that one command works on: a page of the list.
+/// Maximum number of peers per command: one page of the list.
 const PEERS_MAX: u32 = 1_000;
 
-/// One peer, or several.
+/// A peer id or a selector.
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = false)]
-pub struct Which {
+pub struct PeerSelector {
     /// The peer's id
     id: Option<String>,
-    /// All peers whose labels match: zone=a,tier!=test,gpu,!legacy,region in (eu,us),team="web,db". Labels only: `zone=a` is not the zone
-    /// that a peer was registered with
+    /// All peers whose labels match: zone=a,tier!=test,gpu,!legacy,region in (eu,us),team="web,db". Matches labels
+    /// only: `zone=a` does not match a peer's zone field
     #[arg(short = 'l', long, value_name = "SELECTOR")]
     selector: Option<String>,
 }
 
-/// What was meant.
-pub enum Meant {
+/// The peers that the user selected.
+pub enum Selection {
     One(String),
     Several(String),
 }
 
-impl Which {
-    /// One of the two; the parser has seen to it that there is one.
-    pub fn meant(self) -> Meant {
+impl PeerSelector {
+    /// Returns the selection. The parser guarantees either an id or a selector.
+    pub fn selection(self) -> Selection {
         match (self.id, self.selector) {
-            (Some(id), _) => Meant::One(id),
-            (None, selector) => Meant::Several(selector.unwrap_or_default()),
+            (Some(id), _) => Selection::One(id),
+            (None, selector) => Selection::Several(selector.unwrap_or_default()),
         }
     }
 }
 
-/// Does to every selected peer, one after the other, what `call` does to one; goes on where one is refused. The peers are
-/// those of one revision.
+/// Runs `call` for each selected peer in turn, and continues after a rejection. The peers are selected at one revision.
 pub async fn each<F>(
     app: &mut App<'_>,
     client: &Client,
@@ -60,8 +59,8 @@ where
 {
     if !args.if_match.is_empty() || !args.idempotency_key.is_empty() || args.if_revision.is_some() {
         return Err(Failure::usage(
-            "--if-match, --if-revision and --idempotency-key speak of one change, and a selector means several",
-            "leave them out, or name one peer",
+            "--if-match, --if-revision and --idempotency-key cannot be combined with a selector",
+            "omit them, or name one peer",
         ));
     }
     let peers = selected(client, selector).await?;
@@ -78,7 +77,7 @@ where
                 }
             }
             Ok(answer) => answers.push(answer),
-            // Waits for a second person, which is no failure.
+            // Waiting for approval is not a failure.
             Err(error) if error.approval().is_some() => {
                 app.streams
                     .note(&format!("peer/{}: {}", clean(&peer.id), clean(error.detail())));
@@ -109,7 +108,7 @@ where
     }
 }
 
-/// The peers that a selector selects, at one revision.
+/// Returns the peers that match a selector at one revision.
 async fn selected(client: &Client, selector: &str) -> Result<Vec<Peer>, Failure> {
     if selector.trim().is_empty() {
         return Err(Failure::usage(
@@ -129,13 +128,13 @@ async fn selected(client: &Client, selector: &str) -> Result<Vec<Peer>, Failure>
     }
     if page.items.is_empty() {
         let detail = format!("`{selector}` selects no peer");
-        let hint = "`mesh peers list -l SELECTOR` shows what a selector selects; selectors see labels only";
+        let hint = "`mesh peers list -l SELECTOR` shows the matching peers; selectors match labels only";
         return Err(Error::local("nothing_selected", Code::FailedPrecondition, detail, hint).into());
     }
     Ok(page.items)
 }
 
-/// The peers as they are now, as a list.
+/// Prints the changed peers as a list.
 fn show(app: &mut App<'_>, answers: Vec<Answer<Peer>>) -> Result<(), Failure> {
     let revision = answers.iter().filter_map(|answer| answer.meta.revision).max();
     let epoch = answers.iter().filter_map(|answer| answer.meta.epoch).max();

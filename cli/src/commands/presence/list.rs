@@ -11,10 +11,10 @@ use crate::{
     output::{Format, clean},
 };
 
-/// Which peers.
+/// Arguments of `mesh presence list`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Only peers of this health: unknown, alive, suspect or dead
+    /// Only peers with this health: unknown, alive, suspect or dead
     #[arg(long, value_name = "HEALTH", value_parser = health)]
     health: Option<Health>,
     #[command(flatten)]

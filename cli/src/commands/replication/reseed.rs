@@ -9,7 +9,7 @@ use crate::{app::App, failure::Failure, listing, mutation::MutationArgs, output:
 pub struct Args {
     /// The cluster's id
     id: String,
-    /// The cluster's id once more: it cannot take over until the copy is complete
+    /// Repeat the cluster's id to confirm; it cannot take over until the copy is complete
     #[arg(long, value_name = "ID", default_value = "", hide_default_value = true)]
     confirm: String,
     #[command(flatten)]

@@ -10,7 +10,7 @@ use crate::{
     values,
 };
 
-/// Which shards, and between which revisions.
+/// Arguments of `mesh shards diff`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Only shards of this namespace
@@ -51,7 +51,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     }
     let more = if answer.truncated { " at least" } else { "" };
     let hint = match answer.truncated {
-        true => "the list of changes is cut: narrow it with --namespace, --from and --to",
+        true => "the list of changes is truncated: narrow it with --namespace, --from and --to",
         false => "`mesh shards history` shows who changed a shard, and why",
     };
     Err(Failure::found(

@@ -2,7 +2,7 @@
 
 use proto::v1::{DisableShardRequest, GetNamespaceRequest, shard::Status};
 
-use super::which::{self, Act, Args, Meant};
+use super::which::{self, Transition, Args, Selection};
 use crate::{
     app::App,
     failure::Failure,
@@ -11,33 +11,33 @@ use crate::{
 };
 
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
-    let meant = args.which.meant()?;
+    let selection = args.which.selection()?;
     let sure = args.mutation.yes || args.mutation.dry_run;
-    let question = question(app, &meant, !sure).await?;
+    let question = question(app, &selection, !sure).await?;
     prompt::confirm(app, sure, &question).await?;
-    let act = Act {
+    let transition = Transition {
         done: "disabled",
         from: None,
-        there: Status::Disabled,
+        to: Status::Disabled,
     };
-    which::ask!(app, meant, args.mutation, act, DisableShardRequest, disable_shard)
+    which::ask!(app, selection, args.mutation, transition, DisableShardRequest, disable_shard)
 }
 
-/// Says how many shards it is about, where somebody can be asked.
-async fn question(app: &App<'_>, meant: &Meant, asks: bool) -> Result<String, Failure> {
-    Ok(match meant {
-        Meant::One(id) => format!("Disable shard {id}? Nobody serves it until it is enabled."),
-        Meant::All(namespace) if asks && app.streams.can_ask => {
+/// Returns the prompt. It includes the number of shards only if it will be shown at a terminal.
+async fn question(app: &App<'_>, selection: &Selection, asks: bool) -> Result<String, Failure> {
+    Ok(match selection {
+        Selection::One(id) => format!("Disable shard {id}? It is not served until it is enabled."),
+        Selection::All(namespace) if asks && app.streams.can_ask => {
             let request = GetNamespaceRequest { id: namespace.clone() };
             let shards = app.client()?.get_namespace(request).await?.message.shards;
             let shards = count(shards.into(), "shard");
             format!(
-                "Disable all {shards} of namespace {}? Nobody serves them until they are enabled.",
+                "Disable all {shards} of namespace {}? They are not served until they are enabled.",
                 clean(namespace)
             )
         }
-        Meant::All(namespace) => format!(
-            "Disable all shards of namespace {}? Nobody serves them until they are enabled.",
+        Selection::All(namespace) => format!(
+            "Disable all shards of namespace {}? They are not served until they are enabled.",
             clean(namespace)
         ),
     })

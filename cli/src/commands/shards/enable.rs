@@ -2,20 +2,20 @@
 
 use proto::v1::{EnableShardRequest, shard::Status};
 
-use super::which::{self, Act, Args};
+use super::which::{self, Transition, Args};
 use crate::{app::App, failure::Failure};
 
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
-    let act = Act {
+    let transition = Transition {
         done: "enabled",
         from: Some(Status::Disabled),
-        there: Status::Active,
+        to: Status::Active,
     };
     which::ask!(
         app,
-        args.which.meant()?,
+        args.which.selection()?,
         args.mutation,
-        act,
+        transition,
         EnableShardRequest,
         enable_shard
     )

@@ -11,16 +11,16 @@ use crate::{
     output::{Format, clean, shards, time},
 };
 
-/// How far back it is looked for who told a shard to stay.
+/// Number of history entries to search for the pause or disable.
 const CHANGES: u32 = 20;
 
-/// Which shard, and as of when.
+/// Arguments of `mesh shards get`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The shard, such as orders/12
     #[arg(value_name = "NAMESPACE/NUMBER", value_parser = which::id)]
     shard: Id,
-    /// As it was at this revision
+    /// Show the shard as of this revision
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     at_revision: Option<u64>,
 }
@@ -34,13 +34,13 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let shard = client.get_shard(request).await?.message;
     listing::one(app, &shard)?;
     if args.at_revision.is_none() && matches!(app.format(), Format::Table | Format::Wide) {
-        held(app, &client, &shard).await?;
+        explain_status(app, &client, &shard).await?;
     }
     Ok(())
 }
 
-/// Says who paused or disabled it, and why: that is in its history, not in itself.
-async fn held(app: &mut App<'_>, client: &Client, shard: &Shard) -> Result<(), Failure> {
+/// Prints who paused or disabled the shard, and why. Only its history records that.
+async fn explain_status(app: &mut App<'_>, client: &Client, shard: &Shard) -> Result<(), Failure> {
     let (action, done) = match shard.status() {
         Status::Paused => ("shards.pause", "paused"),
         Status::Disabled => ("shards.disable", "disabled"),
@@ -62,7 +62,7 @@ async fn held(app: &mut App<'_>, client: &Client, shard: &Shard) -> Result<(), F
         .find(|entry| entry.action == action);
     let more = format!("`mesh shards history {}`", shards::id(shard));
     let line = match entry {
-        None => format!("who {done} it, and why: {more}"),
+        None => format!("to see who {done} it and why, run {more}"),
         Some(entry) => {
             let why = match entry.reason.as_str() {
                 "" => "without a reason".to_owned(),

@@ -10,7 +10,7 @@ use crate::{
     listing::{self, Coverage},
 };
 
-/// Which shard, and how much of it, as far back as history is kept.
+/// Arguments of `mesh shards history`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The shard, such as orders/12

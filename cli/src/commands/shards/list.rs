@@ -15,7 +15,7 @@ use crate::{
     watching::{self, ListWatch},
 };
 
-/// Which shards, and in which order.
+/// Arguments of `mesh shards list`.
 #[derive(Debug, clap::Args)]
 #[command(
     after_long_help = "-o wide adds each shard's load, in its owner's unit. `~` marks an estimate: the owner reported \
@@ -28,7 +28,7 @@ pub struct Args {
     /// Only shards that this peer owns
     #[arg(long, value_name = "PEER", value_parser = values::id)]
     owner: Option<String>,
-    /// Only shards of this status: active, moving, paused or disabled
+    /// Only shards with this status: active, moving, paused or disabled
     #[arg(long, value_name = "STATUS", value_parser = status)]
     status: Option<Status>,
     /// Only shards whose owner is in this zone: the peer's own field, not a label
@@ -43,10 +43,10 @@ pub struct Args {
         hide_default_value = true
     )]
     selector: String,
-    /// In order of: id, owner, or changed (the newest first) [default: id]
+    /// Sort by id, owner, or changed (newest first) [default: id]
     #[arg(long, value_name = "ORDER", value_parser = sort)]
     sort: Option<Sort>,
-    /// Count them by owner instead, with a bar for each
+    /// Count shards by owner instead, with a bar chart
     #[arg(long, conflicts_with_all = ["sort", "limit", "cursor", "watch"])]
     summary: bool,
     #[command(flatten)]
@@ -55,7 +55,7 @@ pub struct Args {
     watch: ListWatch,
 }
 
-/// A shard's status by its word.
+/// Parses a shard status.
 pub(super) fn status(text: &str) -> Result<Status, String> {
     match Status::from_str_name(&text.to_ascii_uppercase()) {
         Some(status) if status != Status::Unspecified => Ok(status),
@@ -135,8 +135,8 @@ async fn watch(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     args.page.unwatched()?;
     if !args.zone.is_empty() || !args.selector.is_empty() || args.sort.is_some() {
         return Err(Failure::usage(
-            "--zone, --selector and --sort have no meaning with --watch: a watch sees shards, not their owners",
-            "leave them out, or select with --namespace, --owner or --status",
+            "--zone, --selector and --sort cannot be combined with --watch: a watch filters by a shard's own fields",
+            "omit them, or select with --namespace, --owner or --status",
         ));
     }
     let request = WatchShardsRequest {
@@ -156,11 +156,11 @@ where
 {
     if !matches!(app.format(), Format::Table | Format::Wide) {
         return Err(Failure::usage(
-            "--summary is no answer of the mesh but a count of it, so it has no form for programs",
-            "count what `-o jsonl` lists, or ask `mesh shards diff -o json` of one revision for its `loads`",
+            "--summary supports only -o table and -o wide",
+            "count the lines of `-o jsonl`, or read `loads` from `mesh shards diff -o json` with the same revision for --from and --to",
         ));
     }
-    let mut counted = distribution::Counted::default();
+    let mut counted = distribution::ShardCounts::default();
     listing::pages(list, |page: ListShardsResponse| {
         page.items.iter().for_each(|shard| counted.add(shard));
     })

@@ -4,7 +4,7 @@ use proto::v1::LocateShardRequest;
 
 use crate::{app::App, failure::Failure, listing, values};
 
-/// Which key, of which namespace.
+/// Arguments of `mesh shards locate`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The namespace's id

@@ -25,13 +25,13 @@ use crate::{
     wait::WaitArgs,
 };
 
-/// Which shard, and where to.
+/// Arguments of `mesh shards move`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The shard, such as orders/12
     #[arg(value_name = "NAMESPACE/NUMBER", value_parser = which::id)]
     shard: Id,
-    /// The peer that is to own it
+    /// The new owner
     #[arg(long, value_name = "PEER", value_parser = values::id)]
     to: String,
     #[command(flatten)]
@@ -60,7 +60,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         }
         let answer = call().await?;
         let moving = answer.message.moving.is_some();
-        // A peer that takes no part is not waited for.
+        // The move completes at once if the peers do not take part in hand-offs.
         let done = if moving { "moving to" } else { "moved to" };
         mutation::show(app, &answer, Effect::Changed(&format!("{done} {}", args.to)))?;
         if moving {
@@ -77,7 +77,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         return Err(Failure::found(
             "operation_failed",
             format!(
-                "the move of shard {} to {} was given up: its owner is {}",
+                "the move of shard {} to {} was cancelled: its owner is {}",
                 args.shard, args.to, ended.owner
             ),
             format!("`mesh shards history {}` shows by whom, and why", args.shard),
@@ -98,7 +98,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     }
 }
 
-/// Follows the move that began at a revision until it has switched or was given up. Answers the shard as it is then.
+/// Follows the move that started at revision `begun` until it switches or is cancelled. Returns the resulting shard.
 async fn until_ended(
     app: &mut App<'_>,
     client: &Client,
@@ -107,8 +107,8 @@ async fn until_ended(
     limit: Duration,
 ) -> Result<Shard, Failure> {
     app.on_interrupt(
-        "detached; the move goes on",
-        format!("`mesh shards get {id}` shows how far it is"),
+        "detached; the move continues",
+        format!("`mesh shards get {id}` shows its progress"),
     );
     let mut watch = client.watch::<WatchShards>(WatchShardsRequest {
         snapshot: true,
@@ -133,7 +133,7 @@ async fn until_ended(
                     shard::r#move::Step::Stopping => ("stopping", &shard.owner),
                     other => (other.as_str_name(), &moving.to),
                 };
-                let now = format!("{}, waits for {peer}", word(step));
+                let now = format!("{}, waiting for {peer}", word(step));
                 if now != waits_for {
                     app.remark(&format!("shard {id}: {now}"));
                 }
@@ -144,7 +144,7 @@ async fn until_ended(
     }
 }
 
-/// The shard as a message has it.
+/// Returns the latest state of the shard in a watch message.
 fn shard_of(message: WatchMessage) -> Option<Shard> {
     let records: Vec<audit_record::Record> = match message.message? {
         Message::Snapshot(snapshot) => snapshot.items,
@@ -170,6 +170,6 @@ fn timed_out(id: &Id, limit: Duration, waits_for: &str) -> Failure {
     Failure::found(
         "deadline_exceeded",
         format!("shard {id} is still moving after {waited}: {waits_for}"),
-        format!("it goes on; `mesh shards get {id}` shows how far it is, `mesh shards cancel-move {id}` gives it up"),
+        format!("the move continues; `mesh shards get {id}` shows its progress, `mesh shards cancel-move {id}` cancels it"),
     )
 }

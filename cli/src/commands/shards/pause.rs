@@ -2,20 +2,20 @@
 
 use proto::v1::{PauseShardRequest, shard::Status};
 
-use super::which::{self, Act, Args};
+use super::which::{self, Transition, Args};
 use crate::{app::App, failure::Failure};
 
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
-    let act = Act {
+    let transition = Transition {
         done: "paused",
         from: Some(Status::Active),
-        there: Status::Paused,
+        to: Status::Paused,
     };
     which::ask!(
         app,
-        args.which.meant()?,
+        args.which.selection()?,
         args.mutation,
-        act,
+        transition,
         PauseShardRequest,
         pause_shard
     )

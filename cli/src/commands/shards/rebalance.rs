@@ -20,7 +20,7 @@ use proto::v1::{GetRebalancePlanRequest, RebalancePlan};
 
 use crate::{app::App, failure::Failure, values};
 
-/// The verbs of the rebalancer.
+/// Subcommands of `mesh shards rebalance`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// Show the rebalancer's state, and the peers outside their band
@@ -40,9 +40,9 @@ pub enum Verb {
     Reject(steer::Args),
     /// End a pending or executing plan; moves in flight finish
     Cancel(steer::Args),
-    /// Keep an executing plan from beginning more moves
+    /// Stop an executing plan from starting more moves
     Pause(steer::Args),
-    /// Let a paused plan go on
+    /// Resume a paused plan
     Resume(steer::ResumeArgs),
     /// Make a plan that undoes an ended one, show it, and start it (asks)
     #[command(after_long_help = start::HELP)]
@@ -51,7 +51,7 @@ pub enum Verb {
     Watch(watch::Args),
 }
 
-/// Runs one verb.
+/// Runs a subcommand.
 pub async fn run(app: &mut App<'_>, verb: Verb) -> Result<(), Failure> {
     match verb {
         Verb::Status => status::run(app).await,

@@ -14,38 +14,38 @@ use crate::{
     values,
 };
 
-/// What would be otherwise. With nothing said: what balance would move.
+/// The change to simulate. Without flags, it shows what balancing would move.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Only shards of this namespace [default: all namespaces]
     #[arg(long, value_name = "ID", value_parser = values::id)]
     namespace: Option<String>,
-    /// A peer that comes, or one that is there as it would be; may be given several times. What is left empty stays as it
-    /// is, or is 100 and nowhere
+    /// Add a peer, or change an existing one (repeatable). Empty parts stay unchanged; a new peer defaults to weight
+    /// 100 and no region or zone
     #[arg(long = "node", value_name = "PEER[:WEIGHT[:REGION[:ZONE]]]", value_parser = node)]
     nodes: Vec<Node>,
-    /// A peer that goes; may be given several times
+    /// Remove a peer (repeatable)
     #[arg(long, value_name = "PEER", value_parser = values::id)]
     without: Vec<String>,
-    /// A zone all of whose peers go: the peers' own field, not a label; may be given several times
+    /// Remove all peers of a zone, by their zone field and not by label (repeatable)
     #[arg(long, value_name = "ZONE")]
     without_zone: Vec<String>,
-    /// Another strategy: ring, rendezvous or locality
+    /// Use this strategy: ring, rendezvous or locality
     #[arg(long, value_name = "NAME", value_parser = namespaces::strategy)]
     strategy: Option<Strategy>,
-    /// Another number of replicas, 0 to 6
+    /// Use this number of replicas, 0 to 6
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=6))]
     replicas: Option<u32>,
-    /// Another region that owners are preferred in; '' for none
+    /// Use this preferred region for owners; '' for none
     #[arg(long, value_name = "REGION")]
     region: Option<String>,
-    /// Other peers that may hold shards, by their labels; '' for all
+    /// Use this label selector for eligible peers; '' for all
     #[arg(short = 'l', long, value_name = "SELECTOR")]
     selector: Option<String>,
-    /// The largest share that may move beyond what has to [default: each namespace's policy]
+    /// Maximum share of shards that may move beyond the unavoidable ones [default: each namespace's policy]
     #[arg(long, value_name = "SHARE", value_parser = values::share)]
     max_moved: Option<u32>,
-    /// How long one move takes, for the estimate [default: 2s]
+    /// Duration of one move, for the time estimate [default: 2s]
     #[arg(long, value_name = "DURATION", value_parser = values::duration)]
     move_time: Option<Duration>,
 }
@@ -59,7 +59,7 @@ fn node(text: &str) -> Result<Node, String> {
         None => None,
         Some(weight) => match weight.parse() {
             Ok(weight @ 1..=10_000) => Some(weight),
-            _ => return Err("a weight is 1 to 10000; to see a peer go, use --without".to_owned()),
+            _ => return Err("a weight is 1 to 10000; to remove a peer, use --without".to_owned()),
         },
     };
     let (region, zone) = (next().map(str::to_owned), next().map(str::to_owned));
@@ -74,8 +74,8 @@ fn node(text: &str) -> Result<Node, String> {
     })
 }
 
-/// Refuses what speaks of one peer twice: which is meant would be a guess.
-fn once(args: &Args) -> Result<(), Failure> {
+/// Rejects flags that name the same peer twice, which would be ambiguous.
+fn reject_duplicates(args: &Args) -> Result<(), Failure> {
     let mut seen = BTreeSet::new();
     let named = args.nodes.iter().map(|node| (&node.id, "--node"));
     let named = named.chain(args.without.iter().map(|peer| (peer, "--without")));
@@ -91,7 +91,7 @@ fn once(args: &Args) -> Result<(), Failure> {
 }
 
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
-    once(&args)?;
+    reject_duplicates(&args)?;
     let request = SimulateShardsRequest {
         namespace: args.namespace.unwrap_or_default(),
         nodes: args.nodes,
@@ -118,7 +118,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     }
     let cut = answer
         .truncated
-        .then_some("the list of changes is cut, but the totals count all of them");
+        .then_some("the list of changes is truncated, but the totals count all of them");
     let Some(failed) = answer.guardrails.iter().find(|guardrail| !guardrail.passed) else {
         if let Some(cut) = cut {
             app.note(cut)?;
@@ -134,7 +134,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         "no_eligible_peer" => {
             "register or uncordon peers that the namespace selects: `mesh namespaces get`, `mesh peers list`"
         }
-        "active_peers_low" => "take away fewer at once; `mesh config get policy.peers_active_min` shows the rule",
+        "active_peers_low" => "remove fewer peers at once; `mesh config get policy.peers_active_min` shows the rule",
         _ => "",
     };
     Err(api_client::Error::local(code, tonic::Code::FailedPrecondition, detail, hint).into())
@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_is_read_as_far_as_it_is_written() {
+    fn node_flag_parses_with_optional_parts() {
         let text = |text: &str| Some(text.to_owned());
         let read = |text| node(text).map(|node| (node.id, node.weight, node.region, node.zone));
         assert_eq!(read("p9"), Ok(("p9".into(), None, None, None)));

@@ -11,7 +11,7 @@ use crate::{
     watching::{self, WatchArgs},
 };
 
-/// Which shards.
+/// Arguments of `mesh shards watch`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Only this shard, such as orders/12
@@ -23,13 +23,13 @@ pub struct Args {
     /// Only shards that this peer owns
     #[arg(long, value_name = "PEER", value_parser = values::id)]
     owner: Option<String>,
-    /// Only shards of this status: active, moving, paused or disabled
+    /// Only shards with this status: active, moving, paused or disabled
     #[arg(long, value_name = "STATUS", value_parser = super::list::status)]
     status: Option<Status>,
-    /// Only shards that this peer owns, holds a replica of, or is about to own: what a peer watches of its own
+    /// Only shards that this peer owns, holds a replica of, or is about to own, as in the peer's own watch
     #[arg(long, value_name = "PEER", value_parser = values::id)]
     peer: Option<String>,
-    /// Begin with what there is
+    /// Start with the current state
     #[arg(long, conflicts_with = "token")]
     snapshot: bool,
     #[command(flatten)]
@@ -54,7 +54,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     watching::follow::<WatchShards>(app, request, &args.watch).await
 }
 
-/// Says what a watch names and the mesh does not have: it may wait for it to come, or be misspelt.
+/// Notes any namespace, shard or peer in the filter that does not exist. It may be created later, or be misspelt.
 pub(super) async fn absent(app: &mut App<'_>, request: &WatchShardsRequest) -> Result<(), Failure> {
     let client = app.client()?;
     let mut missing = Vec::new();
@@ -73,12 +73,12 @@ pub(super) async fn absent(app: &mut App<'_>, request: &WatchShardsRequest) -> R
         }
     }
     for what in missing {
-        app.note(&format!("there is no {what}; it is watched for"))?;
+        app.note(&format!("there is no {what}; watching for it anyway"))?;
     }
     Ok(())
 }
 
-/// The namespace or the shard in it, where it is certain that there is none.
+/// Names the namespace or shard if it definitely does not exist.
 async fn missing_shard(client: &Client, namespace: &str, shard: Option<u32>) -> Option<String> {
     let get = GetNamespaceRequest {
         id: namespace.to_owned(),

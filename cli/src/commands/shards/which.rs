@@ -1,4 +1,4 @@
-//! Which shards a verb works on: one, or all of a namespace.
+//! Selects the shards that a command acts on: one, or all of a namespace.
 
 use std::{collections::BTreeMap, fmt, future::Future, sync::Arc};
 
@@ -15,10 +15,10 @@ use crate::{
     progress, values,
 };
 
-/// How many requests are under way at once where all shards of a namespace are meant: the nodes commit them together.
+/// Concurrent requests for `--all`. The nodes commit concurrent requests in one batch.
 const AT_ONCE: usize = 16;
-/// How many refusals are said; the rest is counted.
-const REFUSALS_SAID: usize = 10;
+/// Maximum number of rejections printed. The rest are only counted.
+const REFUSALS_SHOWN_MAX: usize = 10;
 
 /// A shard on the command line.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,7 +34,7 @@ impl fmt::Display for Id {
 }
 
 impl Id {
-    /// What to ask for to read it as it is.
+    /// Returns the request that reads the shard's current state.
     pub fn get(&self) -> GetShardRequest {
         GetShardRequest {
             namespace: self.namespace.clone(),
@@ -54,88 +54,88 @@ pub fn id(text: &str) -> Result<Id, String> {
     }
     let shard = number
         .parse()
-        .map_err(|_| "shards are numbered from 0, to 65535 at the most".to_owned())?;
+        .map_err(|_| "shard numbers range from 0 to at most 65535".to_owned())?;
     Ok(Id { namespace, shard })
 }
 
 /// One shard, or all of a namespace.
 #[derive(Debug, clap::Args)]
-pub struct Which {
-    /// The shard, such as orders/12; with --all a namespace
+pub struct ShardSelector {
+    /// The shard, such as orders/12; with --all, a namespace
     #[arg(value_name = "NAMESPACE/NUMBER")]
     shard: String,
-    /// Every shard of the namespace that this can be done to, a few at a time
+    /// Apply to every eligible shard of the namespace, a few at a time
     #[arg(long)]
     all: bool,
 }
 
-/// Which shards, of a verb that asks for nothing else.
+/// Arguments of the commands that take only a shard selection.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    pub which: Which,
+    pub which: ShardSelector,
     #[command(flatten)]
     pub mutation: MutationArgs,
 }
 
-/// What was meant.
-pub enum Meant {
+/// The shards that the user selected.
+pub enum Selection {
     One(Id),
     All(String),
 }
 
-impl Which {
-    /// One of the two.
-    pub fn meant(self) -> Result<Meant, Failure> {
+impl ShardSelector {
+    /// Parses the selection.
+    pub fn selection(self) -> Result<Selection, Failure> {
         let Self { shard, all } = self;
         match all {
             true => match values::id(&shard) {
-                Ok(namespace) => Ok(Meant::All(namespace)),
+                Ok(namespace) => Ok(Selection::All(namespace)),
                 Err(_) => Err(Failure::usage(
-                    format!("--all means every shard of a namespace, and `{shard}` is no namespace"),
-                    "name a namespace, such as `orders --all`, or leave --all out",
+                    format!("--all needs a namespace, and `{shard}` is not one"),
+                    "name a namespace, such as `orders --all`, or omit --all",
                 )),
             },
-            false => id(&shard).map(Meant::One).map_err(|why| {
+            false => id(&shard).map(Selection::One).map_err(|why| {
                 Failure::usage(
-                    format!("`{shard}` is no shard"),
-                    format!("{why}; `{shard} --all` would be every shard of a namespace"),
+                    format!("`{shard}` is not a shard"),
+                    format!("{why}; `{shard} --all` selects every shard of a namespace"),
                 )
             }),
         }
     }
 }
 
-/// What a verb does to shards.
-pub struct Act {
-    /// "paused"
+/// The status transition that a command applies to shards.
+pub struct Transition {
+    /// The past participle for the output, such as "paused".
     pub done: &'static str,
-    /// The status that shards have to have for it; any but that of `Act::there` where there is none.
+    /// The required status. `None` accepts any status except `to`.
     pub from: Option<Status>,
-    /// The status that shards have after it.
-    pub there: Status,
+    /// The resulting status.
+    pub to: Status,
 }
 
-/// Does to one shard, or to each of a namespace, what `call` does to one.
+/// Runs `call` for one shard, or for each eligible shard of a namespace.
 pub async fn change<F>(
     app: &mut App<'_>,
-    meant: Meant,
+    selection: Selection,
     args: &MutationArgs,
-    act: Act,
+    transition: Transition,
     call: impl Fn(Client, Id) -> F + Send + Sync + 'static,
 ) -> Result<(), Failure>
 where
     F: Future<Output = api_client::Result<Answer<Shard>>> + Send + 'static,
 {
     let client = app.client()?;
-    match meant {
-        Meant::One(id) => {
+    match selection {
+        Selection::One(id) => {
             let now = || client.get_shard(id.get());
             let call = || call(client.clone(), id.clone());
-            mutation::record(app, args, Effect::Changed(act.done), now, call).await?;
+            mutation::record(app, args, Effect::Changed(transition.done), now, call).await?;
             Ok(())
         }
-        Meant::All(namespace) => each(app, &client, &namespace, args, &act, call).await,
+        Selection::All(namespace) => each(app, &client, &namespace, args, &transition, call).await,
     }
 }
 
@@ -144,7 +144,7 @@ async fn each<F>(
     client: &Client,
     namespace: &str,
     args: &MutationArgs,
-    act: &Act,
+    transition: &Transition,
     call: impl Fn(Client, Id) -> F + Send + Sync + 'static,
 ) -> Result<(), Failure>
 where
@@ -152,12 +152,12 @@ where
 {
     if !args.if_match.is_empty() || !args.idempotency_key.is_empty() || args.if_revision.is_some() {
         return Err(Failure::usage(
-            "--if-match, --if-revision and --idempotency-key speak of one change, and --all means several",
-            "leave them out, or name one shard",
+            "--if-match, --if-revision and --idempotency-key cannot be combined with --all",
+            "omit them, or name one shard",
         ));
     }
-    let (meant, all) = selected(client, namespace, act).await?;
-    let mut left = meant.iter();
+    let (selection, all) = selected(client, namespace, transition).await?;
+    let mut left = selection.iter();
     let (call, mut under_way) = (Arc::new(call), JoinSet::new());
     let mut answers: BTreeMap<Id, Answer<Shard>> = BTreeMap::new();
     let mut refused: Vec<(Id, Error)> = Vec::new();
@@ -166,7 +166,7 @@ where
         bar.set_message(format!(
             "{} of {}",
             answers.len() + refused.len(),
-            count(meant.len() as u64, "shard")
+            count(selection.len() as u64, "shard")
         ));
         while under_way.len() < AT_ONCE
             && let Some(id) = left.next()
@@ -186,15 +186,15 @@ where
         app,
         namespace,
         &answers,
-        all.saturating_sub(meant.len()),
+        all.saturating_sub(selection.len()),
         args.dry_run,
-        act.done,
+        transition.done,
     )?;
-    failed(app, refused, meant.len(), act.done)
+    failed(app, refused, selection.len(), transition.done)
 }
 
-/// The shards of a namespace that something can be done to, and how many it has.
-async fn selected(client: &Client, namespace: &str, act: &Act) -> Result<(Vec<Id>, usize), Failure> {
+/// Returns the eligible shards of a namespace, and its total number of shards.
+async fn selected(client: &Client, namespace: &str, transition: &Transition) -> Result<(Vec<Id>, usize), Failure> {
     let get = GetNamespaceRequest {
         id: namespace.to_owned(),
     };
@@ -204,13 +204,13 @@ async fn selected(client: &Client, namespace: &str, act: &Act) -> Result<(Vec<Id
             limit,
             cursor,
             namespace: namespace.to_owned(),
-            status: act.from.unwrap_or_default().into(),
+            status: transition.from.unwrap_or_default().into(),
             ..ListShardsRequest::default()
         })
     };
     let mut found = Vec::new();
     listing::pages(list, |page: ListShardsResponse| {
-        let items = page.items.into_iter().filter(|shard| shard.status() != act.there);
+        let items = page.items.into_iter().filter(|shard| shard.status() != transition.to);
         found.extend(items.map(|shard| Id {
             namespace: shard.namespace,
             shard: shard.shard,
@@ -220,7 +220,7 @@ async fn selected(client: &Client, namespace: &str, act: &Act) -> Result<(Vec<Id
     Ok((found, all as usize))
 }
 
-/// One line for people; the shards as they are now for programs.
+/// Prints one summary line in the table format, otherwise the changed shards.
 fn show(
     app: &mut App<'_>,
     namespace: &str,
@@ -244,7 +244,7 @@ fn show(
             };
             let others = match others {
                 0 => String::new(),
-                others => format!("; for {others} there was nothing to do"),
+                others => format!("; {others} needed no change"),
             };
             let line = format!(
                 "namespace/{}: {} {would}{done}{others}{note}",
@@ -259,12 +259,12 @@ fn show(
     }
 }
 
-/// Says which shards were refused.
-fn failed(app: &mut App<'_>, mut refused: Vec<(Id, Error)>, meant: usize, done: &str) -> Result<(), Failure> {
+/// Prints the rejections, and fails if there are any.
+fn failed(app: &mut App<'_>, mut refused: Vec<(Id, Error)>, total: usize, done: &str) -> Result<(), Failure> {
     refused.sort_by(|a, b| a.0.cmp(&b.0));
-    // What waits for a second person is no failure.
+    // Waiting for approval is not a failure.
     let (waiting, refused): (Vec<_>, Vec<_>) = refused.into_iter().partition(|(_, error)| error.approval().is_some());
-    for (id, error) in waiting.iter().chain(&refused).take(REFUSALS_SAID) {
+    for (id, error) in waiting.iter().chain(&refused).take(REFUSALS_SHOWN_MAX) {
         app.streams.note(&format!(
             "shard/{id}: {} ({})",
             clean(error.detail()),
@@ -277,15 +277,15 @@ fn failed(app: &mut App<'_>, mut refused: Vec<(Id, Error)>, meant: usize, done: 
     let detail = format!(
         "{} of {} were not {done}; the first is {first}: {}",
         refused.len(),
-        count(meant as u64, "shard"),
+        count(total as u64, "shard"),
         error.detail()
     );
     Err(Error::local(error.code(), error.status(), detail, error.hint()).into())
 }
 
-/// [`change`] by a request that names a shard and nothing else: its type, and the SDK's call.
+/// Calls [`change`] for a request that only names a shard. Takes the request's type and the SDK method.
 macro_rules! ask {
-    ($app:expr, $meant:expr, $mutation:expr, $act:expr, $request:ident, $call:ident) => {{
+    ($app:expr, $selection:expr, $mutation:expr, $transition:expr, $request:ident, $call:ident) => {{
         let mut request = $request::default();
         $mutation.apply(&mut request);
         let call = move |client: api_client::Client, id: which::Id| {
@@ -296,7 +296,7 @@ macro_rules! ask {
             };
             async move { client.$call(request).await }
         };
-        which::change($app, $meant, &$mutation, $act, call).await
+        which::change($app, $selection, &$mutation, $transition, call).await
     }};
 }
 pub(super) use ask;
@@ -306,7 +306,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shard_is_a_namespace_and_a_number() {
+    fn shard_id_parses_as_namespace_and_number() {
         let read = id("orders.v-2/12").unwrap();
         assert_eq!((read.namespace.as_str(), read.shard), ("orders.v-2", 12));
         assert_eq!(read.to_string(), "orders.v-2/12");

@@ -17,29 +17,29 @@ use serde_json::json;
 
 use crate::{
     app::App,
-    bundle::{self, Bundle, Visited},
+    bundle::{self, Bundle, QueriedNode},
     destination::{Content, Destination, is_pipe},
     failure::Failure,
     output::{Format, clean, json as document},
 };
 
-/// Records of the audit trail that are taken along, newest first.
+/// Number of the newest audit records to include.
 const AUDIT_RECORDS: u32 = 500;
-/// The most that is asked for of any other list.
+/// Maximum number of items of any other list.
 const ITEMS_MAX: u32 = 1_000;
-/// A node that does not answer within this is listed as one that did not.
+/// Timeout per node. A slower node is listed as not responding.
 const NODE_WITHIN: Duration = Duration::from_secs(20);
 
-/// Where to write it.
+/// Arguments of `mesh support bundle`.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_long_help = "The bundle holds, of every node that answers: configuration, metrics, consensus, disk, certificates, the last \
-    log lines; and of the mesh: status, members, alarms, settings, running operations, the last audit records. It holds no \
-    keys and no tokens. It does hold names, addresses and reasons: look through it before you give it away. What could not \
-    be had is listed in its contents.json. Needs mesh.admin."
+    after_long_help = "The bundle contains, for every node that responds: configuration, metrics, consensus, disk, certificates, the last \
+    log lines. For the mesh: status, members, alarms, settings, running operations, the last audit records. It has no \
+    keys and no tokens. It does contain names, addresses and reasons: review it before you share it. Anything that could not \
+    be collected is listed in its contents.json. Needs mesh.admin."
 )]
 pub struct Args {
-    /// The file to write; must not exist; `-` is standard output [default: meshkit-support-MESH-TIME.tar.gz]
+    /// Output file, which must not exist; `-` is standard output [default: meshkit-support-MESH-TIME.tar.gz]
     #[arg(long, value_name = "FILE", value_parser = crate::values::path())]
     out: Option<PathBuf>,
 }
@@ -48,14 +48,14 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let client = app.client()?;
     let pipe = match &args.out {
         Some(out) if is_pipe(out) => Some(Destination::open(app, out, false, Content::Binary).await?),
-        Some(out) if out.exists() => return Err(taken(out)),
+        Some(out) if out.exists() => return Err(already_exists(out)),
         Some(_) | None => None,
     };
-    app.tell("asking the mesh");
-    let status = here::<GetStatus>(&client, GetStatusRequest {}).await;
+    app.tell("querying the mesh");
+    let status = read_local::<GetStatus>(&client, GetStatusRequest {}).await;
     let mesh = match &status {
         Ok(status) => status.mesh.clone(),
-        // Refused: each further request would be too.
+        // Authentication or authorisation failed, so every further request would fail too.
         Err(error) if error.exit_code() == 4 => return Err(error.clone().into()),
         Err(_) => "unknown".to_owned(),
     };
@@ -64,8 +64,8 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let name = bundle::file_name(&format!("meshkit-support-{mesh}-{stamp}"));
     let mut bundle = Bundle::new(name.clone(), made);
     keep(&mut bundle, "status.json", status);
-    let nodes = of_the_mesh(&client, &mut bundle).await;
-    of_the_nodes(app, &client, nodes, &mut bundle).await?;
+    let nodes = collect_mesh(&client, &mut bundle).await;
+    collect_nodes(app, &client, nodes, &mut bundle).await?;
     let (asked, answered) = bundle.answered();
 
     let out = args.out.unwrap_or_else(|| PathBuf::from(format!("{name}.tar.gz")));
@@ -76,19 +76,19 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         return show(app, &out, bytes.len(), asked, answered);
     }
     bundle::write_private(&out, &bytes).map_err(|error| match error.kind() {
-        std::io::ErrorKind::AlreadyExists => taken(&out),
+        std::io::ErrorKind::AlreadyExists => already_exists(&out),
         _ => Failure::usage(
-            format!("{} cannot be written: {error}", out.display()),
+            format!("cannot write {}: {error}", out.display()),
             "name another place with --out",
         ),
     })?;
     show(app, &out, bytes.len(), asked, answered)
 }
 
-fn taken(out: &std::path::Path) -> Failure {
+fn already_exists(out: &std::path::Path) -> Failure {
     Failure::found(
         "already_exists",
-        format!("{} is there already", out.display()),
+        format!("{} already exists", out.display()),
         "name another file with --out, or move it away",
     )
 }
@@ -110,8 +110,8 @@ fn show(app: &mut App<'_>, out: &std::path::Path, bytes: usize, asked: usize, an
     Ok(app.text(&text)?)
 }
 
-/// What the answering node knows, without a quorum.
-async fn here<M: Method>(client: &Client, request: M::Request) -> Result<M::Response, Error> {
+/// Reads the contacted node's local state, which needs no quorum.
+async fn read_local<M: Method>(client: &Client, request: M::Request) -> Result<M::Response, Error> {
     let options = CallOptions {
         consistency: Some(Consistency::Local),
         ..CallOptions::default()
@@ -123,19 +123,19 @@ fn keep<M: prost::Message + prost::Name>(bundle: &mut Bundle, name: &str, answer
     match answer {
         Ok(message) => match document::pretty(&message) {
             Ok(text) => bundle.add(name, &text, false),
-            Err(_) => bundle.missing(name, "the answer cannot be written"),
+            Err(_) => bundle.missing(name, "cannot format the response"),
         },
-        Err(error) => bundle.missing(name, &told(&error)),
+        Err(error) => bundle.missing(name, &describe(&error)),
     }
 }
 
-fn told(error: &Error) -> String {
+fn describe(error: &Error) -> String {
     format!("{}: {}", error.code(), error.detail())
 }
 
-/// What the API says of the mesh. Answers its nodes.
-async fn of_the_mesh(client: &Client, bundle: &mut Bundle) -> Vec<Node> {
-    let members = here::<ListMembers>(client, ListMembersRequest {}).await;
+/// Adds the mesh-wide state to the bundle. Returns the members.
+async fn collect_mesh(client: &Client, bundle: &mut Bundle) -> Vec<Node> {
+    let members = read_local::<ListMembers>(client, ListMembersRequest {}).await;
     let nodes = members
         .as_ref()
         .map(|members| members.items.clone())
@@ -144,45 +144,45 @@ async fn of_the_mesh(client: &Client, bundle: &mut Bundle) -> Vec<Node> {
     keep(
         bundle,
         "alarms.json",
-        here::<ListAlarms>(client, ListAlarmsRequest {}).await,
+        read_local::<ListAlarms>(client, ListAlarmsRequest {}).await,
     );
     keep(
         bundle,
         "upgrade.json",
-        here::<GetUpgrade>(client, GetUpgradeRequest {}).await,
+        read_local::<GetUpgrade>(client, GetUpgradeRequest {}).await,
     );
     keep(
         bundle,
         "settings.json",
-        here::<GetConfig>(client, GetConfigRequest {}).await,
+        read_local::<GetConfig>(client, GetConfigRequest {}).await,
     );
     keep(
         bundle,
         "history.json",
-        here::<GetHistory>(client, GetHistoryRequest {}).await,
+        read_local::<GetHistory>(client, GetHistoryRequest {}).await,
     );
     let clusters = ListClustersRequest {
         limit: ITEMS_MAX,
         ..Default::default()
     };
-    keep(bundle, "clusters.json", here::<ListClusters>(client, clusters).await);
+    keep(bundle, "clusters.json", read_local::<ListClusters>(client, clusters).await);
     let running = ListOperationsRequest {
         limit: ITEMS_MAX,
         state: State::Running.into(),
         ..Default::default()
     };
-    keep(bundle, "operations.json", here::<ListOperations>(client, running).await);
+    keep(bundle, "operations.json", read_local::<ListOperations>(client, running).await);
     let newest = ListAuditRecordsRequest {
         limit: AUDIT_RECORDS,
         descending: true,
         ..Default::default()
     };
-    keep(bundle, "audit.json", here::<ListAuditRecords>(client, newest).await);
+    keep(bundle, "audit.json", read_local::<ListAuditRecords>(client, newest).await);
     nodes
 }
 
-/// What each node says of itself. One after the other: a bundle is no load test.
-async fn of_the_nodes(
+/// Adds each node's report to the bundle. Queries one node at a time to keep the load low.
+async fn collect_nodes(
     app: &mut App<'_>,
     client: &Client,
     nodes: Vec<Node>,
@@ -190,7 +190,7 @@ async fn of_the_nodes(
 ) -> Result<(), Failure> {
     let count = nodes.len();
     for (at, node) in nodes.into_iter().enumerate() {
-        app.tell(&format!("asking node {} ({} of {count})", node.id, at + 1));
+        app.tell(&format!("querying node {} ({} of {count})", node.id, at + 1));
         let report = crate::nodes::ask::<GetNodeReport>(client, &node, GetNodeReportRequest {}, NODE_WITHIN).await;
         let error = match report {
             Ok(report) => {
@@ -202,21 +202,21 @@ async fn of_the_nodes(
             }
             Err(error) if error.exit_code() == 4 => return Err(error.into()),
             Err(error) => {
-                app.tell(&format!("node {} did not answer: {}", node.id, error.detail()));
-                bundle.missing(&format!("nodes/{}", node.id), &told(&error));
-                Some(told(&error))
+                app.tell(&format!("node {} did not respond: {}", node.id, error.detail()));
+                bundle.missing(&format!("nodes/{}", node.id), &describe(&error));
+                Some(describe(&error))
             }
         };
-        bundle.visited(Visited {
+        bundle.visited(QueriedNode {
             node: node.id,
             api: node.api,
             error,
         });
-        // Half a bundle is of no use, and there is none before the end: an interrupt leaves nothing behind.
+        // The file is written only at the end, so an interrupt leaves no partial bundle.
         app.streams.flush()?;
     }
     if count == 0 {
-        bundle.missing("nodes", "no node answered which nodes there are");
+        bundle.missing("nodes", "no node returned the member list");
     }
     Ok(())
 }

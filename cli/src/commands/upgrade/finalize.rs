@@ -11,10 +11,10 @@ use crate::{
     preview, prompt,
 };
 
-/// Which level.
+/// Arguments of `mesh upgrade finalize`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The feature level to raise to [default: the highest that a node's program can follow]
+    /// The new feature level [default: the highest that a node supports]
     #[arg(long, value_name = "LEVEL", value_parser = clap::value_parser!(u32).range(1..))]
     to: Option<u32>,
     #[command(flatten)]
@@ -26,10 +26,10 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let sure = args.mutation.yes || args.mutation.dry_run;
     let mut to = args.to;
     if !sure && app.streams.can_ask {
-        // What is asked about is what will be asked for: a level that comes up meanwhile is another question.
+        // Pin the level that the prompt names, in case a node is upgraded while the prompt waits.
         let seen = client.get_upgrade(GetUpgradeRequest {}).await?.message;
         to = to.or_else(|| seen.nodes.iter().map(|node| node.feature_level).max());
-        // Nothing is raised where it is there already; the node says so.
+        // No prompt is needed if the level is already in force. The node reports that.
         let raises = to.is_none_or(|to| to > seen.feature_level);
         prompt::confirm(app, !raises, &question(to, Some(seen.feature_level))).await?;
     } else {
@@ -48,13 +48,13 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     preview::checks(app, &answer.meta)
 }
 
-/// Names the level, and what raising it means.
+/// Returns the prompt, which names the level and the consequences.
 fn question(to: Option<u32>, from: Option<u32>) -> String {
-    let to = to.map_or_else(|| "the newest program's".to_owned(), |level| level.to_string());
+    let to = to.map_or_else(|| "that of the newest release".to_owned(), |level| level.to_string());
     let from = from.map_or_else(String::new, |level| format!(" from {level}"));
     format!(
-        "Raise the feature level{from} to {to}? There is no way back: from then on no older program can run on any node, \
-         and a downgrade takes a restore from a backup."
+        "Raise the feature level{from} to {to}? This cannot be undone: no older release can run on any node afterwards, \
+         and a downgrade requires a restore from a backup."
     )
 }
 
@@ -65,19 +65,19 @@ fn show(app: &mut App<'_>, answer: &Answer<FeatureLevel>, dry_run: bool) -> Resu
         Format::Jsonl => json::line(message)?,
         Format::Yaml => json::yaml(message)?,
         Format::Name => upgrade::name(message.feature_level),
-        Format::Table | Format::Wide => format!("{}\n", said(message.feature_level, &answer.meta, dry_run)),
+        Format::Table | Format::Wide => format!("{}\n", describe_result(message.feature_level, &answer.meta, dry_run)),
     };
     Ok(app.text(&text)?)
 }
 
-fn said(level: u32, meta: &Meta, dry_run: bool) -> String {
+fn describe_result(level: u32, meta: &Meta, dry_run: bool) -> String {
     let at = meta
         .revision
         .map_or_else(String::new, |revision| format!(" (revision {revision})"));
     if dry_run {
         format!("the feature level would be {level}{at} (dry run, nothing was changed)")
     } else if meta.replayed {
-        format!("the feature level is {level} (an earlier attempt with this key had done it)")
+        format!("the feature level is {level} (already applied by an earlier attempt with this key)")
     } else {
         format!("the feature level is {level}{at}")
     }

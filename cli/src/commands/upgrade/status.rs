@@ -8,7 +8,7 @@ use crate::{
     output::{Format, json, upgrade},
 };
 
-/// Nothing to choose.
+/// Arguments of `mesh upgrade status`.
 #[derive(Debug, clap::Args)]
 pub struct Args {}
 

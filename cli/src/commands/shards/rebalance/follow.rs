@@ -29,7 +29,7 @@ pub struct WaitArgs {
     /// Follow the plan to its end; exit code 1 if it does not complete
     #[arg(long)]
     wait: bool,
-    /// The longest wait, such as 20m; the plan goes on after that (exit code 7)
+    /// Maximum time to wait, such as 20m; the plan continues after that (exit code 7)
     #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = values::duration, allow_hyphen_values = true, requires = "wait")]
     timeout: Duration,
 }
@@ -54,7 +54,7 @@ pub async fn until_settled(
     let deadline = Instant::now() + limit;
     let resume = format!("follow it with `mesh shards rebalance watch {}`", plan.id);
     app.on_interrupt(
-        "detached; the plan goes on",
+        "detached; the plan continues",
         format!("{resume}, or stop it with `cancel`"),
     );
     print(app, None, &plan)?;
@@ -69,7 +69,7 @@ pub async fn until_settled(
         let Ok(event) = timeout_at(deadline, watch.next()).await else {
             break;
         };
-        match event.map_err(|error| error.with_detail(&format!(" (the plan goes on; {resume})")))? {
+        match event.map_err(|error| error.with_detail(&format!(" (the plan continues; {resume})")))? {
             Event::Interrupted { why, .. } => spinner.show(&format!("reconnecting: {why}")),
             Event::Message { message, .. } => {
                 app.streams.now = jiff::Timestamp::now();

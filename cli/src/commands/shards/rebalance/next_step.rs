@@ -23,7 +23,7 @@ pub fn next_step(app: &App<'_>, plan: &RebalancePlan) -> Option<String> {
             )
         }
         State::Pending => format!("another person has to approve it with `{}`", command("approve")),
-        State::Executing if plan.paused => format!("go on with `{}`", command("resume")),
+        State::Executing if plan.paused => format!("resume it with `{}`", command("resume")),
         State::Executing => format!("follow it with `{}`", command("watch")),
         State::Cancelled | State::Failed if moves.done > 0 || moves.moving > 0 => {
             format!("undo its moves with `{}`", command("rollback"))

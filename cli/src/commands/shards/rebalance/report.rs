@@ -55,7 +55,7 @@ pub async fn changed(
         return dry_run(app, &answer, &format!("{}\n", clean(&line)));
     }
     if answer.meta.replayed {
-        app.remark("note: an earlier attempt with this key had done it");
+        app.remark("note: already applied by an earlier attempt with this key");
     }
     conclude(app, answer.message, wait).await
 }

@@ -1,4 +1,4 @@
-//! Shows a new plan, asks, and approves that very plan. `plan` and `rollback` end this way.
+//! Shows a new plan, prompts, and approves exactly that plan. Used by `plan` and `rollback`.
 
 use api_client::{Answer, Client};
 use proto::v1::{ApproveRebalancePlanRequest, CancelRebalancePlanRequest, RebalancePlan, rebalance_plan::State};
