@@ -1,4 +1,4 @@
-//! What the guide shows (`docs/api/rust.md`): run it with the environment of `mesh`.
+//! The example from `docs/api/rust.md`. Run it with the environment of `mesh`.
 
 #![allow(clippy::print_stdout, reason = "it is what an example does")]
 
@@ -15,10 +15,10 @@ use proto::v1::{
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    // `MESH_CONTEXT`, or what `mesh` would use: any of the mesh's nodes will do.
+    // Uses `MESH_CONTEXT` or the default context, as `mesh` does. Any node can be the endpoint.
     let client = Client::new(&Context::load(&Default::default(), &Environment::from_process())?)?;
 
-    // Sent to whoever leads, again with the same key where an answer is lost: it is applied once.
+    // Sent to the leader, and retried with the same key if the response is lost, so it is applied once.
     let register = RegisterPeerRequest {
         id: "rs-1".to_owned(),
         endpoints: vec!["10.0.0.7:8443".to_owned()],
@@ -27,7 +27,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let peer = client.register_peer(register).await?.message;
     println!("{} {}", peer.id, peer.status().as_str_name());
 
-    // Refusals are typed.
+    // Errors are typed.
     let stale = UncordonPeerRequest {
         id: "rs-1".to_owned(),
         if_match: "stale".to_owned(),
@@ -37,7 +37,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         println!("{} retryable: {}", error.code(), error.retryable());
     }
 
-    // A watch goes on on another node where one fails; every revision comes once, in order.
+    // A watch resumes on another node if one fails. Every revision arrives once, in order.
     let mut watch = client.watch::<WatchPeers>(WatchPeersRequest {
         id: "rs-1".to_owned(),
         snapshot: true,

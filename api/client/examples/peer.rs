@@ -31,7 +31,7 @@ struct Logger;
 impl Duty for Logger {
     fn prepare(&self, shard: &ShardKey) -> BoxFuture<'static, Result<(), String>> {
         log(&format!("prepare {shard}"));
-        // Read its data; an error gives the move up.
+        // Load the shard's data here. An error cancels the move.
         async { Ok(()) }.boxed()
     }
 
@@ -54,7 +54,7 @@ impl Duty for Logger {
 
     fn stop(&self, shard: &ShardKey, token: Token, why: Why) -> BoxFuture<'static, ()> {
         log(&format!("stop {shard} {token} {why:?}"));
-        // Wait for work that was begun; the next owner begins after it.
+        // Wait for work in progress here. The next owner starts only afterwards.
         async {}.boxed()
     }
 }

@@ -1,4 +1,4 @@
-//! What the guide shows (`docs/api/shards.md`): run it with the environment of `mesh`.
+//! The example from `docs/api/shards.md`. Run it with the environment of `mesh`.
 
 #![allow(clippy::print_stdout, reason = "it is what an example does")]
 
@@ -16,7 +16,7 @@ use proto::v1::{LocateShardRequest, SimulateShardsRequest};
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let client = Client::new(&Context::load(&Default::default(), &Environment::from_process())?)?;
 
-    // A file beside it, `Options::cache`, lets the next process begin with what this one knew.
+    // With `Options::cache`, the next process starts from this one's map.
     let options = Options {
         namespace: Some("orders".to_owned()),
         ..Options::default()
@@ -24,12 +24,12 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let map = ShardMap::start(&client, options).await;
     map.wait(Duration::from_secs(10)).await?;
 
-    // From memory: no call. The token goes with every write; whoever stores the data refuses a lesser one.
+    // A lookup in memory, without an RPC. Send the token with every write; the data store rejects lower ones.
     let located = map.locate("orders", b"customer-17")?;
     println!("shard {} of 12, owned: {}", located.shard(), located.owner().is_some());
     println!("stale: {}", map.standing().stale_since_ms.is_some());
 
-    // The mesh says the same.
+    // The mesh returns the same owner.
     let request = LocateShardRequest {
         namespace: "orders".to_owned(),
         key: "customer-17".to_owned(),
@@ -37,7 +37,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let asked = client.locate_shard(request).await?.message;
     println!("as the mesh says: {}", located.owner() == Some(asked.owner.as_str()));
 
-    // What it would take to do without a peer.
+    // Simulate the removal of a peer.
     let request = SimulateShardsRequest {
         namespace: "orders".to_owned(),
         without: vec![asked.owner],

@@ -1,16 +1,19 @@
-//! Checks the audit trail without trusting the node that shows it.
+//! Verifies the audit trail without trusting the node that serves it.
 //!
-//! The trail is a hash chain over the canonical bytes of every revision (`statemachine::audit`); leaders sign points
-//! of it. [`verify`] pages through all of it and finds: a record that was altered, left out, added or moved; a record
-//! whose readable form differs from its canonical bytes; a checkpoint whose signature, signer or hash is wrong; and,
-//! against a checkpoint that was exported earlier, a trail that was cut off or rewritten as a whole.
+//! The trail is a hash chain over the canonical bytes of every revision (`statemachine::audit`). Leaders sign
+//! checkpoints of it. [`verify`] reads the whole trail and detects:
+//!
+//! - a record that was altered, omitted, added or moved;
+//! - a record whose readable form differs from its canonical bytes;
+//! - a checkpoint with a wrong signature, signer or hash;
+//! - given an earlier exported checkpoint, a trail that was truncated or rewritten as a whole.
 //!
 //! A checkpoint counts only if a node of the cluster that was active at its revision signed it.
 //!
-//! Only the hashed bytes are proof. The readable form must not contradict them in any value or code, down to the changed
-//! records. Its sentences for people are those of the release that wrote them, and are not verified.
+//! Only the hashed bytes are proof. The readable form must not contradict them in any value or code, including the
+//! changed records. Human-readable text depends on the release that wrote it, and is not verified.
 //!
-//! It cannot see what a quorum of nodes rewrote after the last checkpoint that the caller holds a copy of.
+//! Verification cannot detect changes that a quorum of nodes made after the caller's last exported checkpoint.
 
 mod chain;
 mod export;
@@ -30,56 +33,54 @@ pub use export::{Export, Range, verify_export};
 pub use signature::Signers;
 use timelines::Timelines;
 
-/// Records asked for at once: a page with canonical bytes stays far below the response limit.
+/// Records per page. Even with canonical bytes, a page stays far below the response limit.
 const PAGE: u32 = 200;
-/// Checkpoints kept for comparison at most: one per 1,000 records makes this a trail of 100 million.
+/// Maximum number of checkpoints held in memory. At one per 1,000 records, this covers 100 million records.
 const CHECKPOINTS_MAX: usize = 100_000;
 
-/// How often the trail is read anew where its oldest records go while it is read.
+/// Maximum number of attempts if the trail is compacted while it is read.
 const TRIES_MAX: u32 = 3;
 
-/// What was found to hold.
+/// The result of a successful verification.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Report {
-    /// The mesh.
+    /// The mesh's id.
     pub mesh: String,
-    /// The oldest revision that was checked; 1 where nothing was pruned.
+    /// The oldest revision that was checked; 1 if nothing was pruned.
     pub first_revision: u64,
     /// The newest revision that was checked.
     pub last_revision: u64,
-    /// How many records were checked.
+    /// The number of records checked.
     pub records: u64,
-    /// The chain's hash after the newest, hex.
+    /// The chain's hash after the newest record, in hex.
     pub head: String,
-    /// Checkpoints whose hash matched, and whose signature held where `signatures_checked`.
+    /// The number of checkpoints whose hash matched, and whose signature is valid if `signatures_checked`.
     pub checkpoints: u64,
-    /// The newest revision that a checked checkpoint covers; absent where there is none.
+    /// The newest revision that a verified checkpoint covers, if any.
     pub covered_through: Option<u64>,
-    /// True where the chain begins at revision 1, or at the revision behind a checkpoint. Otherwise the hash before
-    /// the oldest record is vouched for only by the checkpoints after it.
+    /// True if the chain starts at revision 1 or directly after a checkpoint. Otherwise only later checkpoints vouch
+    /// for the hash before the oldest record.
     pub anchored: bool,
-    /// False where no CA was given, so that signatures could not be checked.
+    /// False if no CA was given, so that signatures could not be checked.
     pub signatures_checked: bool,
-    /// Exported checkpoints that the chain passes through.
+    /// The number of exported checkpoints that match the chain.
     pub exported_matched: u64,
-    /// Exported checkpoints below the oldest record: their signature held, the chain no longer shows them.
+    /// The number of exported checkpoints before the oldest record. Only their signatures could be checked.
     pub exported_pruned: u64,
-    /// The newest checkpoint that was checked, for keeping outside of the mesh.
+    /// The newest verified checkpoint, to keep outside the mesh.
     pub newest_checkpoint: Option<AuditCheckpoint>,
-    /// Records whose `detail` is another sentence than this program would write: another release wrote it, or it was
+    /// The number of records whose `detail` differs from this release's wording. Another release wrote it, or it was
     /// altered.
     pub reworded: u64,
 }
 
-/// Reads and checks the whole trail.
+/// Reads and verifies the whole trail.
 ///
-/// `ca` is the mesh's CA (PEM): without it hashes are compared, but no signature is checked. `exported` are
-/// checkpoints that were kept outside of the mesh. `progress` hears of the newest revision checked and of the last
-/// one that will be.
+/// `ca` is the mesh's CA (PEM). Without it, hashes are compared but signatures are not checked. `exported` are
+/// checkpoints that were kept outside the mesh. `progress` receives the last verified revision and the final one.
 ///
 /// # Errors
-/// `audit_broken` with the revision and what is wrong there; `invalid_argument` for an unusable CA; and what the
-/// calls themselves answer.
+/// `audit_broken` with the revision and the fault; `invalid_argument` for an unusable CA; or the error of a call.
 pub async fn verify(
     client: &Client,
     ca: Option<&[u8]>,
@@ -90,7 +91,7 @@ pub async fn verify(
     loop {
         tries += 1;
         let outcome = verify_once(client, ca, exported, &mut progress).await;
-        // Old records may be let go of meanwhile: then the trail begins elsewhere, and is read anew from there.
+        // Concurrent compaction may move the start of the trail. If so, read it again from the new start.
         let has_moved = match &outcome {
             Ok(report) => report.first_revision > 1 && !report.anchored,
             Err(error) => error.code() == "compacted",
@@ -109,7 +110,7 @@ async fn verify_once(
 ) -> Result<Report> {
     let mesh = client.get_status(Default::default()).await?.message.mesh;
     let signers = ca.map(|ca| Signers::new(ca, &mesh)).transpose()?;
-    // Before the records, so that the trail contains every checkpoint that is listed here.
+    // List the checkpoints first, so that the trail contains all of them.
     let listed = checkpoints(client).await?;
     let mut verification = Verification::new(mesh, signers, listed, exported)?;
     let mut cursor = String::new();
@@ -133,7 +134,7 @@ async fn verify_once(
         if page.items.is_empty() {
             return Err(broken(
                 verification.chain.last_revision(),
-                "the listing goes on but shows no records",
+                "the listing has a next page, but returned no records",
             ));
         }
         cursor = page.next_cursor;
@@ -151,7 +152,7 @@ async fn checkpoints(client: &Client) -> Result<Vec<AuditCheckpoint>> {
         if all.len() > CHECKPOINTS_MAX {
             return Err(broken(
                 0,
-                "there are more checkpoints than a trail of this kind can have",
+                "the number of checkpoints exceeds the limit",
             ));
         }
         if page.next_cursor.is_empty() || empty {
@@ -161,7 +162,7 @@ async fn checkpoints(client: &Client) -> Result<Vec<AuditCheckpoint>> {
     }
 }
 
-/// The check as it goes along. Does no I/O.
+/// The state of a running verification. Does no I/O.
 struct Verification {
     mesh: String,
     signers: Option<Signers>,
@@ -228,7 +229,8 @@ impl Verification {
         Ok(())
     }
 
-    /// Checkpoints below the oldest record: pruned from sight, but the one just before it anchors the chain.
+    /// Checks the checkpoints before the oldest record. Their records were pruned, but one directly before it anchors
+    /// the chain.
     fn below(&mut self, first: u64, parent: Position, previous_hash: &str) -> Result<()> {
         let kept = self.ahead.split_off(&first);
         let below = std::mem::replace(&mut self.ahead, kept);
@@ -273,20 +275,20 @@ impl Verification {
         self.report.newest = Some(checkpoint);
     }
 
-    /// As [`Self::finish`], for a file: what was exported outside of it is no concern of it.
+    /// Finishes the verification of a file. Unlike [`Self::finish`], ignores exported checkpoints beyond its end.
     fn finish_file(mut self, revision: u64) -> Result<Report> {
         let later = self.ahead.split_off(&revision.saturating_add(1));
         let own = later.values().flatten().any(|(_, is_exported)| !is_exported);
         if own {
             return Err(broken(
                 revision,
-                "the file has checkpoints of revisions that it has not",
+                "the file has checkpoints for revisions that it does not contain",
             ));
         }
         self.finish(revision)
     }
 
-    /// `revision` is the one that the listing claims to show.
+    /// Finishes the verification. `revision` is the last revision according to the listing.
     fn finish(self, revision: u64) -> Result<Report> {
         if let Some((revision, why)) = self.timelines.first_fault() {
             return Err(broken(revision, &why));
@@ -328,14 +330,14 @@ fn mismatch(checkpoint: &AuditCheckpoint, exported: bool, found: &str) -> String
     } else {
         "the checkpoint"
     };
-    format!("{which} says {}, the chain {found}", checkpoint.hash)
+    format!("{which} has hash {}, but the chain has {found}", checkpoint.hash)
 }
 
 fn faulty(revision: u64, fault: Fault) -> Error {
     match fault {
         Fault::Broken(what) => broken(revision, &what),
         Fault::Unreadable(why) => Error::invalid(
-            format!("revision {revision} is as it was hashed, and cannot be read by this program: {why}"),
+            format!("revision {revision} matches its hash, but cannot be read by this release: {why}"),
             "verify with the release that wrote it, or a later one",
         ),
     }
@@ -345,7 +347,7 @@ fn broken(revision: u64, what: &str) -> Error {
     Error::local(
         "audit_broken",
         Code::DataLoss,
-        format!("the audit trail does not hold at revision {revision}: {what}"),
+        format!("the audit trail is broken at revision {revision}: {what}"),
         "compare with another node (`--endpoints`), keep the data directories, and find out who could write to them",
     )
 }

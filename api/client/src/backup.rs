@@ -1,4 +1,4 @@
-//! Backups on the caller's side: whether one arrived whole, and whether a file holds together. Needs no mesh.
+//! Client-side checks of backups: a download's completeness, and a file's consistency. Needs no mesh.
 
 use std::io::Read;
 
@@ -11,7 +11,7 @@ use crate::{Error, Result};
 /// Bytes read from a file at once.
 const READ_BYTES: usize = 256 * 1024;
 
-/// Looks at a backup as it arrives. Holds one part of it at the most.
+/// Checks a backup as it arrives. Buffers at most one part of it.
 #[derive(Debug, Default)]
 pub struct Receiver {
     decoder: Decoder,
@@ -19,16 +19,16 @@ pub struct Receiver {
 }
 
 impl Receiver {
-    /// Begins with nothing.
+    /// Creates an empty receiver.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Takes the next bytes.
+    /// Checks the next bytes.
     ///
     /// # Errors
-    /// `backup_damaged`: they are not what was sent.
+    /// `backup_damaged` if the bytes are corrupt.
     pub fn take(&mut self, bytes: &[u8]) -> Result<()> {
         self.decoder.push(bytes);
         while let Some(part) = self.decoder.part().map_err(|damage| damaged(&damage))? {
@@ -39,16 +39,16 @@ impl Receiver {
         Ok(())
     }
 
-    /// What it is of, once the header is there.
+    /// Returns the header, once it has arrived.
     #[must_use]
     pub fn header(&self) -> Option<&Header> {
         self.header.as_ref()
     }
 
-    /// Ends it.
+    /// Finishes the check, and returns the header and the trailer.
     ///
     /// # Errors
-    /// `backup_damaged`: it breaks off.
+    /// `backup_damaged` if the backup is truncated.
     pub fn finish(self) -> Result<(Header, End)> {
         let end = self.decoder.finish().map_err(|damage| damaged(&damage))?;
         let header = self
@@ -58,11 +58,11 @@ impl Receiver {
     }
 }
 
-/// Checks a backup: every byte, the digest of the state in it, and the audit chain. `progress` hears how many bytes were
+/// Verifies a backup: every byte, the digest of its state, and the audit chain. `progress` receives the number of bytes
 /// checked. Holds the state in memory, as a node would.
 ///
 /// # Errors
-/// `backup_damaged`, naming the place; `internal` where the file cannot be read.
+/// `backup_damaged` with the position; `internal` if the file cannot be read.
 pub fn verify(mut file: impl Read, mut progress: impl FnMut(u64)) -> Result<Contents> {
     let (mut decoder, mut check) = (Decoder::new(), Check::new());
     let mut bytes = vec![0; READ_BYTES];
@@ -72,7 +72,7 @@ pub fn verify(mut file: impl Read, mut progress: impl FnMut(u64)) -> Result<Cont
             Ok(read) => read,
             Err(error) if error.kind() == std::io::ErrorKind::Interrupted => continue,
             Err(error) => {
-                let detail = format!("the backup cannot be read: {error}");
+                let detail = format!("cannot read the backup: {error}");
                 return Err(Error::local("internal", Code::Internal, detail, ""));
             }
         };
@@ -88,7 +88,7 @@ pub fn verify(mut file: impl Read, mut progress: impl FnMut(u64)) -> Result<Cont
     Ok(checked.contents)
 }
 
-const TAKE_ANOTHER: &str = "use another backup, and look at the disk that this one was on";
+const TAKE_ANOTHER: &str = "use another backup, and check the disk that held this one";
 
 fn damaged(damage: &Damage) -> Error {
     match damage.is_of_another_release {
@@ -109,9 +109,9 @@ fn wrong_before(byte: u64, wrong: &Wrong) -> Error {
     }
 }
 
-/// An honest backup that this program cannot read.
+/// Returns the error for an intact backup that this release cannot read.
 fn foreign(detail: String) -> Error {
-    let detail = format!("the backup is of another release: {detail}");
+    let detail = format!("the backup is from another release: {detail}");
     let hint = "use the `mesh` of the release that the backup is from, or of a later one";
     Error::local("backup_damaged", Code::DataLoss, detail, hint)
 }

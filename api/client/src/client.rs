@@ -1,4 +1,4 @@
-//! The client: whom it speaks to, as whom, and how one call is carried out.
+//! The client: its endpoints, credential and call entry points.
 
 use std::{ops::RangeInclusive, path::PathBuf, sync::Arc, time::Duration};
 
@@ -16,7 +16,7 @@ use tonic::metadata::{Ascii, MetadataValue};
 use crate::{
     Answer, Consistency, Context, Downgrade, Endpoint, Entropy, Error, Meta, Method, Result, Transport,
     error::Attempt,
-    methods::{self, Asked, Keyed, Rpc},
+    methods::{self, TypedRequest, Keyed, Rpc},
     pool::Pool,
     routing::Directory,
     tls::validity,
@@ -35,12 +35,12 @@ mod target;
 pub use builder::Builder;
 pub use stream::Stream;
 
-/// Speaks to a mesh. Cheap to clone; clones share connections and what was learnt about the leader.
+/// A client of a mesh. Cheap to clone; clones share connections and the known leader.
 ///
-/// Any node will do as an endpoint. A call tries the endpoints in order until one answers, follows the leader where
-/// only the leader will do, and repeats what failed on the way, within its deadline. Mutations carry one idempotency
-/// key through all of it, so that none is applied twice. Changes of the cluster itself (removing a node, handing over
-/// leadership) have no key: once one may have been carried out it is not asked again, and the error says so.
+/// Any node can be an endpoint. A call tries the endpoints in order, follows redirects to the leader, and retries
+/// transient failures until its deadline. A mutation keeps one idempotency key across all attempts, so it is never
+/// applied twice. Changes to the cluster itself, such as removing a node or transferring leadership, have no key. They
+/// are not retried once they may have been applied, and the error says so.
 ///
 /// If the mesh has several clusters, the client learns their endpoints and follows the active one. Calls about members,
 /// leadership and alarms stay in the cluster of the first endpoint; [`Client::in_cluster`] chooses another.
@@ -64,7 +64,7 @@ struct Shared {
     consistency: Consistency,
     entropy: Arc<dyn Entropy>,
     user_agent: MetadataValue<Ascii>,
-    /// The trace that every call is part of.
+    /// The W3C trace context that every call carries.
     traceparent: Option<MetadataValue<Ascii>>,
     directory: Arc<Directory>,
     /// The only cluster that calls may go to.
@@ -74,7 +74,7 @@ struct Shared {
     staleness: Arc<Mutex<Option<(String, Duration)>>>,
 }
 
-/// The token, where it comes from a place that may change.
+/// The bearer token and its source.
 #[derive(Clone)]
 enum Token {
     None,
@@ -85,50 +85,50 @@ enum Token {
     },
 }
 
-/// How one call is to be carried out. The default suits nearly all.
+/// Options of one call. The default suits most calls.
 #[derive(Debug, Clone, Default)]
 pub struct CallOptions {
-    /// The whole call's limit, retries included; the client's where absent. A mutation never takes longer than
+    /// Timeout of the whole call, including retries; the client's by default. A mutation is capped at
     /// [`Client::MUTATION_TIMEOUT_MAX`], so that its idempotency key outlives it.
     pub timeout: Option<Duration>,
-    /// One request's limit within the call. Where absent it is the client's, or for a change without an idempotency
-    /// key, which is not asked twice, the whole call's.
+    /// Timeout of one attempt; the client's by default. A change without an idempotency key is not retried, so its
+    /// default is the call's timeout.
     pub attempt_timeout: Option<Duration>,
-    /// How fresh a read must be; the client's where absent.
+    /// Read consistency; the client's by default.
     pub consistency: Option<Consistency>,
-    /// Ask only this endpoint: neither try another nor follow the leader.
+    /// Send only to this endpoint: no failover, and no redirect to the leader.
     pub only: Option<Endpoint>,
-    /// Do not repeat what failed. Redirects to the leader are still followed.
+    /// Do not retry failures. Redirects to the leader are still followed.
     pub once: bool,
     /// Do not follow a redirect to the leader or to the active cluster: return it as an error.
     pub stay: bool,
-    /// For changes whose message has no field for it: look at every check, and change nothing.
+    /// Run all checks and change nothing. For changes whose message has no `dry_run` field.
     pub dry_run: bool,
-    /// For changes whose message has no field for it: makes repeating the call safe. Empty for none.
+    /// Makes the call safe to repeat; empty for none. For changes whose message has no such field.
     pub idempotency_key: String,
 }
 
 impl Client {
-    /// The longest that a mutation is retried: shorter than the 60 s that a node remembers a ULID key.
+    /// The maximum time for which a mutation is retried. It is below the 60 s for which a node remembers a ULID key.
     pub const MUTATION_TIMEOUT_MAX: Duration = Duration::from_secs(50);
-    /// A call's limit where the context names none.
+    /// The default timeout of a call.
     pub const TIMEOUT: Duration = Duration::from_secs(10);
-    /// The longest that one long poll may wait; the server's limit.
+    /// The server's maximum wait for one long poll.
     pub const LONG_POLL_MAX: Duration = Duration::from_secs(60);
 
-    /// A client for `context`. Connects when first used.
+    /// Creates a client for `context`. It connects on first use.
     ///
     /// # Errors
-    /// `invalid_argument` where the context names no endpoint, or its files cannot be read or used.
+    /// `invalid_argument` if the context names no endpoint, or its files cannot be read or used.
     pub fn new(context: &Context) -> Result<Self> {
         Builder::from_context(context)?.build()
     }
 
-    /// The same connections and limits with another token: for a process that speaks for many. What was learnt about
-    /// the leader is not shared.
+    /// Returns a client with another token that shares connections and limits, for a process that acts for many
+    /// principals. The known leader is not shared.
     ///
     /// # Errors
-    /// `invalid_argument` where the token holds bytes that no token has.
+    /// `invalid_argument` if the token contains invalid bytes.
     pub fn with_token(&self, token: &SecretString) -> Result<Self> {
         let shared = Shared {
             credential: Token::Fixed(bearer(token)?),
@@ -186,65 +186,66 @@ impl Client {
         &self.shared.warnings
     }
 
-    /// The endpoints that the client was given.
+    /// Returns the configured endpoints.
     pub fn endpoints(&self) -> &[Endpoint] {
         &self.shared.endpoints
     }
 
-    /// The limit of a call that states none.
+    /// Returns the default timeout of a call.
     pub fn timeout(&self) -> Duration {
         self.shared.timeout
     }
 
-    /// The nodes that are spoken to over HTTP/2 now although HTTP/3 was wanted, and why.
+    /// Returns the nodes for which the client fell back from HTTP/3 to HTTP/2, with the reasons.
     pub fn downgrades(&self) -> Vec<(Endpoint, Downgrade)> {
         self.shared.pool.downgrades()
     }
 
-    /// Carries out one call of the contract. [`CallOptions::default`] is what the typed calls use.
+    /// Makes one call. The typed calls use [`CallOptions::default`].
     ///
     /// # Errors
-    /// The mesh's refusal; `unavailable` where nobody could be reached or nobody leads; `deadline_exceeded`.
+    /// The mesh's rejection; `unavailable` if no node is reachable or there is no leader; `deadline_exceeded`.
     pub async fn call<M: Method>(&self, request: M::Request, options: CallOptions) -> Result<Answer<M::Response>> {
-        let meant = !M::is_dry_run(&request) && !options.dry_run;
-        let carried = self.carry(Rpc::of::<M>(), Box::new(Asked::<M>(request)), meant, options);
-        let Answer { message, meta } = carried.await?;
+        let is_real = !M::is_dry_run(&request) && !options.dry_run;
+        let response = self.execute(Rpc::of::<M>(), Box::new(TypedRequest::<M>(request)), is_real, options);
+        let Answer { message, meta } = response.await?;
         match M::Response::from_wire(message) {
             Ok(message) => Ok(Answer { message, meta }),
-            Err(why) => Err(self.unread(&why, &meta, M::MUTATION && meant)),
+            Err(why) => Err(self.undecodable(&why, &meta, M::MUTATION && is_real)),
         }
     }
 
-    /// An answer that is none of the contract. What was to be changed may have been: that much was answered.
-    fn unread(&self, why: &prost::DecodeError, meta: &Meta, changes: bool) -> Error {
+    /// Returns the error for a response that does not decode. The node did respond, so a mutation may have been
+    /// applied.
+    fn undecodable(&self, why: &prost::DecodeError, meta: &Meta, changes: bool) -> Error {
         self.avoid(&meta.endpoint);
-        let detail = format!("{} answered what is not in the contract: {why}", meta.endpoint);
+        let detail = format!("cannot decode the response from {}: {why}", meta.endpoint);
         Error::local("internal", tonic::Code::Internal, detail, "")
             .with_outcome(changes, true, &meta.idempotency_key, false)
-            .or_hint("ask another node; where all answer so, use the SDK of the mesh's release")
+            .or_hint("try another node; if all fail this way, use the SDK of the mesh's release")
     }
 
-    /// Boxed, so that it is compiled here and not once more for each method by whoever calls.
-    fn carry(
+    /// Runs a call. The future is boxed, so that it is compiled once here instead of once per method in each caller.
+    fn execute(
         &self,
         rpc: Rpc,
         request: Box<dyn Keyed>,
-        meant: bool,
+        is_real: bool,
         options: CallOptions,
     ) -> BoxFuture<'_, Result<Answer<Bytes>>> {
         Box::pin(async move {
-            call::Call::new(&self.shared, rpc, request, meant, options)
+            call::Call::new(&self.shared, rpc, request, is_real, options)
                 .await?
                 .run()
                 .await
         })
     }
 
-    /// Waits up to `wait` (60 s at most) until the operation has a version above `version` or has ended, and answers
-    /// it as it is then. Ask again with the answer's version to follow an operation to its end.
+    /// Waits up to `wait` (at most 60 s) until the operation's version exceeds `version` or it ends, and returns the
+    /// operation. To follow an operation to its end, call again with the returned version.
     ///
     /// # Errors
-    /// As [`Client::call`]; `not_found` where there is no such operation.
+    /// As [`Client::call`]; `not_found` if there is no such operation.
     pub async fn wait_operation(&self, id: &str, version: u64, wait: Duration) -> Result<Answer<Operation>> {
         let wait = wait.min(Self::LONG_POLL_MAX);
         let request = GetOperationRequest {
@@ -266,13 +267,13 @@ impl Client {
 }
 
 impl Shared {
-    /// `unavailable`, for endpoints of which none could be reached.
+    /// Returns `unavailable` for a call that reached no endpoint.
     fn cannot_connect(&self, attempts: Vec<Attempt>) -> Error {
         let error = Error::cannot_connect(attempts);
         let error = match self.transport {
             Transport::Auto | Transport::H2 => error,
             Transport::H3 => error.with_hint(
-                "`transport` is h3, so nothing else was tried: with auto or h2 it goes over TCP; else see that UDP reaches \
+                "`transport` is h3, so nothing else was tried: use auto or h2 for TCP, or check that UDP reaches \
                  the node on that port, and that it serves HTTP/3 (`[api] http3`)",
             ),
         };
@@ -287,7 +288,7 @@ impl Shared {
         }
     }
 
-    /// Reads the token file again; true where it holds another token than before.
+    /// Reads the token file again. Returns true if the token has changed.
     fn reload_token(&self) -> bool {
         let Token::File { path, last } = &self.credential else {
             return false;
@@ -302,7 +303,7 @@ impl Shared {
     }
 }
 
-/// The value of the `authorization` header; marked sensitive, so that no log shows it.
+/// Returns the value of the `authorization` header, marked sensitive so that it is never logged.
 fn bearer(token: &SecretString) -> Result<MetadataValue<Ascii>> {
     let token = api_input::secret::token(token.expose_secret());
     let mut value = MetadataValue::try_from(format!("Bearer {token}")).map_err(|_| {

@@ -3,11 +3,19 @@
 use proto::codes;
 use tonic::Code;
 
-/// The exit code of `mesh` for an error code of the contract.
+/// Returns the exit code of `mesh` for an error code of the contract.
 ///
-/// 0 taken, and waiting for a second person · 1 differs, denied, not found, unhealthy · 2 usage · 3 cannot connect or no leader · 4 authentication or scope ·
-/// 5 conflict · 6 precondition, guardrail, limit · 7 timeout · 130 interrupted. Rule names (`peer_draining`, …) are an
-/// open set, so a code that is not in the table is judged by the gRPC status that came with it.
+/// - 0: accepted, and waiting for approval
+/// - 1: differs, denied, not found, unhealthy
+/// - 2: usage
+/// - 3: cannot connect, or no leader
+/// - 4: authentication or scope
+/// - 5: conflict
+/// - 6: precondition, guardrail, limit
+/// - 7: timeout
+/// - 130: interrupted
+///
+/// Rule names (`peer_draining`, …) are an open set, so a code that is not in the table maps by its gRPC status.
 pub fn exit_code(code: &str, status: Code) -> u8 {
     match code {
         // Only the SDK and the command line produce these codes.
@@ -47,7 +55,7 @@ fn exit_code_of_status(status: Code) -> u8 {
     }
 }
 
-/// The code of the contract for a gRPC status that came without a problem: from a proxy, or from gRPC itself.
+/// Returns the error code for a gRPC status without a problem document, such as one from a proxy or from gRPC itself.
 pub(crate) fn of_status(status: Code) -> &'static str {
     match status {
         Code::Ok | Code::Internal | Code::Unknown | Code::DataLoss => "internal",

@@ -1,4 +1,4 @@
-//! The seam between the SDK and the network: how a byte stream to an endpoint comes about.
+//! The interface between the SDK and the network: opens byte streams to endpoints.
 
 use std::{fmt, ops::RangeInclusive};
 
@@ -12,18 +12,18 @@ pub trait ByteStream: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> ByteStream for T {}
 
-/// A boxed [`ByteStream`], TLS (if any) already done: HTTP/2 is spoken from its first byte.
+/// A boxed [`ByteStream`] after the TLS handshake, if any. It carries HTTP/2 from its first byte.
 pub type BoxStream = Box<dyn ByteStream>;
 
-/// Opens byte streams to endpoints. Production's is [`crate::TlsConnect`]; simulation plugs its own.
+/// Opens byte streams to endpoints. Production uses [`crate::TlsConnect`]; the simulation has its own.
 ///
-/// The caller bounds the future with a timeout and drops it when that is over.
+/// The caller applies a timeout, and drops the future when it expires.
 pub trait Connect: Send + Sync + 'static {
     /// Opens one stream to `endpoint`.
     fn connect(&self, endpoint: &Endpoint) -> BoxFuture<'static, Result<BoxStream, ConnectError>>;
 
-    /// Begins HTTP/3 with `endpoint`, over QUIC. None where this connector or this endpoint has no QUIC: nothing is tried
-    /// then, and speaking HTTP/2 is no downgrade.
+    /// Opens an HTTP/3 connection to `endpoint`. Returns `None` if this connector or endpoint has no QUIC; HTTP/2 is
+    /// then not a downgrade.
     fn connect_h3(&self, endpoint: &Endpoint) -> Option<BoxFuture<'static, Result<api_quic::Dialled, QuicError>>> {
         let _ = endpoint;
         None
@@ -35,7 +35,7 @@ pub trait Connect: Send + Sync + 'static {
     }
 }
 
-/// How far an attempt to connect came.
+/// The stage at which a connection attempt failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stage {
     /// Name resolution or TCP.
@@ -46,21 +46,21 @@ pub enum Stage {
     Http,
     /// UDP, QUIC, or HTTP/3's own handshake.
     Http3,
-    /// No answer in the time that one attempt has.
+    /// The attempt timed out.
     Timeout,
 }
 
-/// Why a stream could not be opened.
+/// The failure to open a stream.
 #[derive(Debug, Clone)]
 pub struct ConnectError {
-    /// How far it came.
+    /// The stage that failed.
     pub stage: Stage,
-    /// One line for people: "connection refused".
+    /// A one-line description, such as "connection refused".
     pub detail: String,
 }
 
 impl ConnectError {
-    /// An error of `stage`, with the deepest cause of `error` as its text.
+    /// Creates an error for `stage`, with the root cause of `error` as its text.
     pub fn new(stage: Stage, error: &(dyn std::error::Error + 'static)) -> Self {
         Self {
             stage,
@@ -82,24 +82,24 @@ impl fmt::Display for ConnectError {
 
 impl std::error::Error for ConnectError {}
 
-/// Why HTTP/3 could not be had.
+/// The failure to connect over HTTP/3.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{error}")]
 pub struct QuicError {
-    /// In one word, for those who count it.
+    /// The category of the failure, for metrics.
     pub why: Downgrade,
-    /// For the caller, where HTTP/3 is all that is asked for.
+    /// The error to return if HTTP/3 is the only allowed transport.
     pub error: ConnectError,
 }
 
-/// The text of the last error in the chain of causes: the one that says what really happened.
+/// Returns the text of the last error in the chain of causes.
 pub(crate) fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     let mut deepest = error;
     while let Some(source) = deepest.source() {
         deepest = source;
     }
     let text = deepest.to_string();
-    // "Connection refused (os error 111)": the number helps nobody.
+    // Drop the error number from "Connection refused (os error 111)".
     match text.find(" (os error ") {
         Some(at) => text[..at].to_lowercase(),
         None => text,

@@ -1,19 +1,19 @@
-//! How fresh a read must be.
+//! Read consistency.
 
-/// How fresh a read must be.
+/// The consistency of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Consistency {
-    /// As the server decides: linearizable.
+    /// The server's default: linearizable.
     #[default]
     Default,
-    /// Everything that was acknowledged before the read began is in the answer. Needs a quorum.
+    /// The response includes every write that was acknowledged before the read began. Needs a quorum.
     Linearizable,
-    /// What the answering node has applied. Needs no quorum, may be old.
+    /// The contacted node's applied state. Needs no quorum, and may be stale.
     Local,
 }
 
 impl Consistency {
-    /// The word in the `mesh-consistency` header.
+    /// Returns the value of the `mesh-consistency` header.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Default | Self::Linearizable => "linearizable",

@@ -1,9 +1,9 @@
-//! Where to connect and as whom: the context file, `MESH_*` variables and flags, each value with its origin.
+//! Connection settings from the context file, `MESH_*` variables and flags, each value with its origin.
 //!
-//! Precedence is flag > environment > file > default. The file is TOML with the keys `endpoints`, `ca`,
-//! `token` | `token_file` | `cert` + `key`, `timeout` and `transport`; unknown keys are refused. Relative paths in the
-//! file are relative to the file, and `~` is `HOME`. Credentials are alternatives: those of the highest place that names any count, and
-//! one place may name only one kind. No error and no `Debug` output ever shows a token.
+//! Precedence is flag > environment > file > default. The file is TOML with the keys `endpoints`, `ca`, `token` |
+//! `token_file` | `cert` + `key`, `timeout` and `transport`. Unknown keys are rejected. Relative paths in the file are
+//! relative to the file, and `~` is `HOME`. The credential comes from the highest source that names one, and a source
+//! may name only one kind. Errors and `Debug` output never show a token.
 
 use std::{
     borrow::Cow,
@@ -22,19 +22,19 @@ mod file;
 mod paths;
 mod resolve;
 
-/// Files of a context larger than this are not read: PEM bundles and tokens stay far below.
+/// Maximum size of a context's files. PEM bundles and tokens stay far below it.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
-/// Where a value came from.
+/// The source of a value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Origin {
-    /// Nobody said otherwise.
+    /// The built-in default.
     Default,
     /// The context file, and the line in it.
     File {
         /// The file.
         path: PathBuf,
-        /// From 1.
+        /// The line number, starting at 1.
         line: usize,
     },
     /// An environment variable.
@@ -54,12 +54,12 @@ impl fmt::Display for Origin {
     }
 }
 
-/// A value and where it came from.
+/// A value and its origin.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sourced<T> {
     /// The value in force.
     pub value: T,
-    /// Who said so.
+    /// The value's source.
     pub origin: Origin,
 }
 
@@ -72,10 +72,10 @@ impl<T> Sourced<T> {
     }
 }
 
-/// The protocol to speak. `http` endpoints, which are this machine's, know HTTP/2 alone.
+/// The transport protocol. Loopback `http` endpoints support only HTTP/2.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Transport {
-    /// HTTP/3 where it can be had, and HTTP/2 where not.
+    /// HTTP/3 if available, otherwise HTTP/2.
     #[default]
     Auto,
     /// HTTP/3 only: nothing goes over TCP.
@@ -108,10 +108,10 @@ impl Transport {
     }
 }
 
-/// How the caller proves who it is.
+/// The caller's credential.
 #[derive(Clone, Default)]
 pub enum Credential {
-    /// Not at all.
+    /// No credential.
     #[default]
     None,
     /// A bearer token.
@@ -142,7 +142,7 @@ impl fmt::Debug for Credential {
     }
 }
 
-/// What the command line said; everything absent leaves the word to the environment and the file.
+/// Command-line flags. An absent one falls back to the environment and the file.
 #[derive(Debug, Clone, Default)]
 pub struct Flags {
     /// `--context FILE`
@@ -163,15 +163,15 @@ pub struct Flags {
     pub transport: Option<String>,
 }
 
-/// The variables that a context looks at. Taken as a value, so that a test needs no process of its own.
+/// The environment variables that a context reads. They are passed as a value, so that tests need no separate process.
 #[derive(Clone, Default)]
 pub struct Environment {
     variables: BTreeMap<String, String>,
 }
 
 impl Environment {
-    /// The process's `MESH_*` variables, those that seem to be misspelt ones, and `HOME`. A variable that is not UTF-8 is
-    /// left out.
+    /// Reads the process's `MESH_*` variables, likely misspellings of them, and `HOME`. Skips variables that are not
+    /// UTF-8.
     pub fn from_process() -> Self {
         let wanted =
             |name: &str| name == "HOME" || name.starts_with("MESH_") || names::client_variable_meant(name).is_some();
@@ -181,7 +181,7 @@ impl Environment {
             .collect()
     }
 
-    /// The variable's value; an empty one counts as unset.
+    /// Returns a variable's value. An empty one counts as unset.
     pub fn get(&self, name: &str) -> Option<&str> {
         self.variables
             .get(name)
@@ -189,11 +189,11 @@ impl Environment {
             .filter(|value| !value.is_empty())
     }
 
-    /// The value of a variable of this program, as [`get`](Self::get) returns it.
+    /// Returns a variable's value as [`get`](Self::get) does, after checking for misspellings.
     ///
     /// # Errors
-    /// `invalid_argument`: a misspelt variable says something else. Without effect, it would let a program talk to another
-    /// mesh, or as another caller, than was meant.
+    /// `invalid_argument` if a misspelt variable has a different value. Ignoring it could connect to the wrong mesh or
+    /// use the wrong credential.
     pub fn read(&self, name: &'static str) -> Result<Option<&str>> {
         let value = self.get(name);
         let others = self.variables.iter().filter(|(_, other)| !other.is_empty());
@@ -201,7 +201,7 @@ impl Environment {
         match others.find(|(other, _)| names::client_variable_meant(other) == Some(name)) {
             None => Ok(value),
             Some((other, _)) => Err(Error::invalid(
-                format!("there is no environment variable {other}: {name} is meant"),
+                format!("unknown environment variable {other}: did you mean {name}?"),
                 format!("set {name} instead, and unset {other}"),
             )),
         }
@@ -216,7 +216,7 @@ impl FromIterator<(String, String)> for Environment {
     }
 }
 
-/// Where to connect and as whom.
+/// The endpoints, credential and limits of a client.
 #[derive(Debug, Clone)]
 pub struct Context {
     file: Sourced<Option<PathBuf>>,
@@ -228,51 +228,51 @@ pub struct Context {
 }
 
 impl Context {
-    /// Puts flags, environment and file together. Reads the context file, but neither CA nor keys nor token file.
+    /// Merges flags, environment and file. Reads the context file, but not the CA, keys or token file.
     ///
     /// # Errors
-    /// `invalid_argument`, with the place that is wrong: a context file that was named and is not there, an unknown
-    /// key, a value that cannot be read, two kinds of credential in one place.
+    /// `invalid_argument` with the faulty source: a missing context file, an unknown key, an invalid value, or two
+    /// kinds of credential in one source.
     pub fn load(flags: &Flags, environment: &Environment) -> Result<Self> {
         resolve::resolve(flags, environment)
     }
 
-    /// The context file in force; absent where the default one does not exist.
+    /// Returns the context file, or `None` if none was named and the default one does not exist.
     pub fn file(&self) -> &Sourced<Option<PathBuf>> {
         &self.file
     }
 
-    /// The endpoints, with their origin. May be empty.
+    /// Returns the endpoints, which may be empty.
     pub fn endpoints(&self) -> &Sourced<Vec<Endpoint>> {
         &self.endpoints
     }
 
-    /// The CA file.
+    /// Returns the CA file.
     pub fn ca(&self) -> &Sourced<Option<PathBuf>> {
         &self.ca
     }
 
-    /// The credential.
+    /// Returns the credential.
     pub fn credential(&self) -> &Credential {
         &self.credential.value
     }
 
-    /// Where the credential came from.
+    /// Returns the origin of the credential.
     pub fn credential_origin(&self) -> &Origin {
         &self.credential.origin
     }
 
-    /// A request's own limit.
+    /// Returns the timeout of a request.
     pub fn timeout(&self) -> Duration {
         self.timeout.value
     }
 
-    /// Where the limit came from.
+    /// Returns the origin of the timeout.
     pub fn timeout_origin(&self) -> &Origin {
         &self.timeout.origin
     }
 
-    /// The protocol to speak.
+    /// Returns the transport protocol.
     pub fn transport(&self) -> &Sourced<Transport> {
         &self.transport
     }
@@ -285,7 +285,7 @@ impl Context {
         if let Some(plain) = plain.filter(|_| self.transport.value == Transport::H3) {
             return Err(Error::invalid(
                 format!(
-                    "`transport` is h3 ({}), which always has TLS, and {plain} has none",
+                    "`transport` is h3 ({}), which requires TLS, but {plain} has none",
                     self.transport.origin
                 ),
                 "write auto or h2, or name https endpoints",
@@ -294,15 +294,15 @@ impl Context {
         Ok(self.endpoints.value.clone())
     }
 
-    /// The CA's PEM, where the context names one.
+    /// Reads the CA's PEM, if the context names one.
     ///
     /// # Errors
-    /// `invalid_argument` where the file cannot be read.
+    /// `invalid_argument` if the file cannot be read.
     pub fn read_ca(&self) -> Result<Option<Vec<u8>>> {
         self.ca.value.as_deref().map(|path| read(path, "ca")).transpose()
     }
 
-    /// The PEMs of client certificate and key, where the context names them.
+    /// Reads the PEMs of the client certificate and key, if the context names them.
     pub(crate) fn read_identity(&self) -> Result<Option<(Vec<u8>, SecretString)>> {
         let Credential::Certificate { cert, key } = &self.credential.value else {
             return Ok(None);
@@ -321,9 +321,9 @@ pub(crate) fn no_endpoints() -> Error {
     )
 }
 
-/// The token in a file, without the line end.
+/// Reads a token file.
 pub(crate) fn read_token(path: &Path) -> Result<SecretString> {
-    let hint = "the file holds the token and nothing else";
+    let hint = "the file must contain only the token";
     let text = SecretString::from(read_text(path, "token_file", hint)?);
     if api_input::secret::token(text.expose_secret()).is_empty() {
         let detail = format!("`token_file` {} is empty", path.display());
@@ -332,7 +332,7 @@ pub(crate) fn read_token(path: &Path) -> Result<SecretString> {
     Ok(text)
 }
 
-/// A text file as editors and shells save it.
+/// Reads a text file in any encoding that editors and shells produce.
 fn read_text(path: &Path, what: &str, hint: &str) -> Result<String> {
     let bytes = read(path, what)?;
     let text = api_input::text::decode(&bytes);

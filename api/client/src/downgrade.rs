@@ -1,24 +1,25 @@
-//! Why a client that would rather speak HTTP/3 speaks HTTP/2.
+//! Reasons for falling back from HTTP/3 to HTTP/2.
 
 use std::fmt;
 
-/// Why HTTP/3 could not be had. Sent with every request that goes over HTTP/2 for it, so that the mesh can count it.
+/// The reason why HTTP/3 is unavailable. Every request that falls back to HTTP/2 carries it, so that the mesh can count
+/// them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Downgrade {
-    /// No answer over UDP in the time that HTTP/3 is given.
+    /// No response over UDP within the HTTP/3 timeout.
     Timeout,
-    /// Nothing listens there on UDP, or the node takes no more connections.
+    /// The UDP port is closed, or the node accepts no more connections.
     Refused,
-    /// There is no way for UDP to that address.
+    /// There is no UDP route to the address.
     Unreachable,
     /// The handshake failed.
     Handshake,
-    /// There was a connection, and then nothing was heard of it any more.
+    /// An established connection went silent.
     Lost,
 }
 
 impl Downgrade {
-    /// The word for it in `Mesh-Transport-Downgrade`.
+    /// Returns the value of the `Mesh-Transport-Downgrade` header.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Timeout => "timeout",
@@ -29,12 +30,12 @@ impl Downgrade {
         }
     }
 
-    /// The same for people: "no answer over UDP".
+    /// Returns a description, such as "no response over UDP".
     pub fn describe(self) -> &'static str {
         match self {
-            Self::Timeout => "no answer over UDP",
-            Self::Refused => "nothing takes UDP there",
-            Self::Unreachable => "no way there for UDP",
+            Self::Timeout => "no response over UDP",
+            Self::Refused => "the UDP connection was refused",
+            Self::Unreachable => "no UDP route to the node",
             Self::Handshake => "the handshake failed",
             Self::Lost => "the connection fell silent",
         }

@@ -10,7 +10,7 @@ pub const MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 /// Parses a duration to whole milliseconds, up to [`MAX`]. `0` alone needs no unit.
 ///
 /// # Errors
-/// [`ParseError`], with the form that works.
+/// [`ParseError`], which shows the valid form.
 pub fn parse(text: &str) -> Result<Duration, ParseError> {
     match api_input::duration::parse(text)? {
         duration if duration > MAX => Err(ParseError::TooLong(text.trim().to_owned())),
@@ -23,7 +23,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_year_is_the_longest() {
+    fn durations_above_one_year_are_rejected() {
         assert_eq!(parse("365d"), Ok(MAX));
         for text in ["366d", "8761h", "53 weeks", "99999999999999999999s"] {
             assert!(matches!(parse(text), Err(ParseError::TooLong(_))), "{text}");

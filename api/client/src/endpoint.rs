@@ -1,4 +1,4 @@
-//! Where a node's API listens.
+//! The address of a node's API.
 
 use std::{fmt, str::FromStr};
 
@@ -13,7 +13,7 @@ pub struct Endpoint {
     port: u16,
 }
 
-/// Why a text is not an endpoint.
+/// The reason why a text is not an endpoint.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ParseError {
     /// Not `https://host:port`.
@@ -22,10 +22,10 @@ pub enum ParseError {
     /// No port, or 0.
     #[error("`{0}` names no port; write https://HOST:PORT, such as https://127.0.0.1:7401")]
     NoPort(String),
-    /// `http://` towards another machine.
+    /// `http://` to another machine.
     #[error("`{0}` would send the token in clear text; only https, or http to a loopback address, is allowed")]
     Plaintext(String),
-    /// An IPv6 address without brackets, whose port would be a guess. Holds the form to write.
+    /// An IPv6 address without brackets, which makes the port ambiguous. Holds the correct form.
     #[error("{0}")]
     Unbracketed(String),
     /// `user:password@host`. The text is not shown.
@@ -44,7 +44,7 @@ impl Endpoint {
         self.port
     }
 
-    /// Whether the connection is encrypted.
+    /// Returns true if the connection is encrypted.
     pub fn is_tls(&self) -> bool {
         self.tls
     }
@@ -58,7 +58,7 @@ impl Endpoint {
         }
     }
 
-    /// Whether the host is this machine.
+    /// Returns true if the host is this machine.
     pub fn is_loopback(&self) -> bool {
         self.host.eq_ignore_ascii_case("localhost")
             || self.host.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
@@ -69,7 +69,7 @@ impl Endpoint {
         !self.tls && self.is_loopback()
     }
 
-    /// As [`FromStr`], but `http` is accepted towards any host: for connectors that bring their own security.
+    /// Parses as [`FromStr`] does, but accepts `http` to any host. For connectors that provide their own security.
     pub fn parse_any(text: &str) -> Result<Self, ParseError> {
         let text = text.trim();
         if text.contains('@') {
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_cannot_be_dialled_and_clear_text() {
+    fn rejects_malformed_and_remote_plaintext_endpoints() {
         for text in [
             "",
             "https://",

@@ -1,4 +1,4 @@
-//! The one error of the SDK: what the contract calls a problem, wherever it arose.
+//! The SDK's error type. It wraps a problem of the contract, whether the mesh or the client raised it.
 
 use std::fmt;
 
@@ -11,10 +11,10 @@ use crate::code;
 const PROBLEM_TYPE: &str = "meshkit.v1.Problem";
 const ERROR_DOMAIN: &str = "meshkit";
 
-/// Why a call failed: the mesh's own answer, or what the SDK found out while it tried.
+/// The failure of a call: an error from the mesh, or one that the SDK detected.
 ///
-/// Both have the same shape, so that a caller handles one thing: a documented [`code`](Self::code), a
-/// [`detail`](Self::detail) with names and values, a [`hint`](Self::hint) of what to do next. It never holds a token.
+/// Both have a documented [`code`](Self::code), a [`detail`](Self::detail) with names and values, and a
+/// [`hint`](Self::hint) with the next step. An error never contains a token.
 #[derive(Clone)]
 pub struct Error(Box<Inner>);
 
@@ -29,12 +29,12 @@ struct Inner {
     idempotency_key: String,
 }
 
-/// One endpoint that was tried, and what came of it.
+/// A failed attempt to reach one endpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attempt {
     /// The endpoint, as `https://host:port`.
     pub endpoint: String,
-    /// Why it did not answer.
+    /// The reason for the failure.
     pub why: String,
 }
 
@@ -53,7 +53,7 @@ impl Inner {
 }
 
 impl Error {
-    /// An error that the caller's side found: `code` is of the contract's table, `status` the gRPC status beside it.
+    /// Creates a client-side error. `code` is from the contract's table, and `status` is the matching gRPC status.
     pub fn local(code: &str, status: Code, detail: impl Into<String>, hint: impl Into<String>) -> Self {
         let problem = Problem {
             code: code.to_owned(),
@@ -64,19 +64,19 @@ impl Error {
         Self(Box::new(Inner::new(problem, status, false)))
     }
 
-    /// `invalid_argument`: the caller gave something that cannot be used.
+    /// Creates an `invalid_argument` error.
     pub fn invalid(detail: impl Into<String>, hint: impl Into<String>) -> Self {
         Self::local("invalid_argument", Code::InvalidArgument, detail, hint)
     }
 
-    /// `deadline_exceeded`, found on this side.
+    /// Creates a client-side `deadline_exceeded` error.
     pub fn deadline(detail: impl Into<String>, hint: impl Into<String>) -> Self {
         let mut error = Self::local("deadline_exceeded", Code::DeadlineExceeded, detail, hint);
         error.0.problem.retryable = true;
         error
     }
 
-    /// `unavailable`: no endpoint could be reached. Names each that was tried, and why it failed.
+    /// Creates an `unavailable` error that lists each endpoint tried and why it failed.
     pub fn cannot_connect(attempts: Vec<Attempt>) -> Self {
         let tried: Vec<String> = attempts.iter().map(|a| format!("{}: {}", a.endpoint, a.why)).collect();
         let detail = format!("cannot connect: {}", tried.join("; "));
@@ -87,8 +87,8 @@ impl Error {
         error
     }
 
-    /// Reads what a server answered: the `meshkit.v1.Problem` among the status details; without one the
-    /// `ErrorInfo` of MeshKit; without either, the gRPC status itself.
+    /// Converts a server's status. Prefers the `meshkit.v1.Problem` in its details, then MeshKit's `ErrorInfo`, then
+    /// the gRPC status itself.
     pub fn from_status(status: &tonic::Status) -> Self {
         let (problem, info) = details(status.details());
         let remote = problem.is_some() || info.is_some();
@@ -99,7 +99,7 @@ impl Error {
         }
         if problem.detail.is_empty() {
             problem.detail = match status.message() {
-                "" => format!("the server answered {:?} without a word", status.code()),
+                "" => format!("the server returned {:?} without a message", status.code()),
                 message => message.to_owned(),
             };
         }
@@ -111,80 +111,79 @@ impl Error {
         Self(Box::new(inner))
     }
 
-    /// The stable code: `etag_mismatch`, `peer_draining`, `unavailable` …
+    /// Returns the stable code: `etag_mismatch`, `peer_draining`, `unavailable` …
     pub fn code(&self) -> &str {
         &self.0.problem.code
     }
 
-    /// What happened, with names and values.
+    /// Returns the description, with names and values.
     pub fn detail(&self) -> &str {
         &self.0.problem.detail
     }
 
-    /// What to do next; may be empty.
+    /// Returns the suggested next step, which may be empty.
     pub fn hint(&self) -> &str {
         &self.0.problem.hint
     }
 
-    /// True if the same request may succeed later, and does no harm. Never for a change that may have been applied, unless
-    /// the caller gave it an idempotency key: sent again without one, it would be applied twice.
+    /// Returns true if repeating the request is safe and may succeed later. False for a change that may have been
+    /// applied, unless the caller gave it an idempotency key.
     pub fn retryable(&self) -> bool {
         self.0.problem.retryable
     }
 
-    /// The whole problem document, with the members that only some codes have.
+    /// Returns the whole problem document, including the members that only some codes have.
     pub fn problem(&self) -> &Problem {
         &self.0.problem
     }
 
-    /// The request for approval that a change waits as: with `pending_approval`, which is no failure. The change was taken
-    /// and remembered under its idempotency key, and takes effect once everybody agrees who has to.
+    /// Returns the approval request of a `pending_approval` error, which is not a failure. The change is stored under
+    /// its idempotency key, and takes effect once all required approvers agree.
     pub fn approval(&self) -> Option<&proto::v1::Approval> {
         let waits = self.code() == "pending_approval";
         self.0.problem.approval.as_ref().filter(|_| waits)
     }
 
-    /// The gRPC status that came with the problem, or that fits it.
+    /// Returns the gRPC status that came with the problem, or that matches it.
     pub fn status(&self) -> Code {
         self.0.status
     }
 
-    /// The endpoints that were tried and did not answer; empty where one answered.
+    /// Returns the endpoints that could not be reached. Empty if one responded.
     pub fn attempts(&self) -> &[Attempt] {
         &self.0.attempts
     }
 
-    /// True where a node of the mesh gave this answer, false where this side or something in between did.
+    /// Returns true if a node of the mesh sent this error, and false if the client or a proxy did.
     pub fn is_remote(&self) -> bool {
         self.0.remote
     }
 
-    /// True where this is the stored answer of an earlier attempt with the same idempotency key.
+    /// Returns true if this is the stored response to an earlier attempt with the same idempotency key.
     pub fn replayed(&self) -> bool {
         self.0.replayed
     }
 
-    /// True where a mutation was sent and it is not known whether it was applied. Repeating it with the same
-    /// [`idempotency_key`](Self::idempotency_key) finds out; where there is none, only looking does.
+    /// Returns true if a mutation was sent and may or may not have been applied. To find out, repeat it with the same
+    /// [`idempotency_key`](Self::idempotency_key). If there is no key, read the current state.
     ///
-    /// This is about all attempts of the call: a refusal that was decided before the mutation was looked at
-    /// (`unauthenticated`, `rate_limited` …) says nothing about an attempt before it whose answer was lost.
+    /// This covers all attempts of the call. An early rejection, such as `unauthenticated` or `rate_limited`, does not
+    /// settle an earlier attempt whose response was lost.
     pub fn outcome_unknown(&self) -> bool {
         self.0.outcome_unknown
     }
 
-    /// The idempotency key that the failed mutation carried; empty for reads, and for changes that the mesh keeps no
-    /// key of.
+    /// Returns the idempotency key of the failed mutation. Empty for reads, and for changes that have none.
     pub fn idempotency_key(&self) -> &str {
         &self.0.idempotency_key
     }
 
-    /// The process exit code of `mesh` for this error; see [`crate::exit_code`].
+    /// Returns the exit code of `mesh` for this error; see [`crate::exit_code`].
     pub fn exit_code(&self) -> u8 {
         code::exit_code(self.code(), self.0.status)
     }
 
-    /// The API endpoint of the leader, where a `not_leader` answer names one.
+    /// Returns the leader's API endpoint, if a `not_leader` error names one.
     pub fn leader(&self) -> Option<&str> {
         self.0
             .problem
@@ -209,9 +208,9 @@ impl Error {
         self
     }
 
-    /// Notes what is known of the mutation's outcome, and what the caller can do where that is nothing. `itself` is
-    /// true where this very error leaves it open: then a hint of the server's own says which it is. `key_given` is true if
-    /// the key is the caller's own.
+    /// Records whether the mutation's outcome is unknown, and if so adds a hint. `itself` is true if this error leaves
+    /// the outcome open; a hint from the server then already covers that. `key_given` is true if the caller chose the
+    /// key.
     pub(crate) fn with_outcome(mut self, unknown: bool, itself: bool, key: &str, key_given: bool) -> Self {
         key.clone_into(&mut self.0.idempotency_key);
         self.0.outcome_unknown = unknown;
@@ -220,7 +219,7 @@ impl Error {
         }
         self.0.problem.retryable &= key_given;
         let find_out = if key.is_empty() {
-            "see `mesh status` for who leads and which nodes are members before you ask again".to_owned()
+            "check the leader and the members with `mesh status` before you retry".to_owned()
         } else {
             format!("repeat it with --idempotency-key {key} to find out, within 60s")
         };
@@ -238,7 +237,7 @@ impl Error {
         self
     }
 
-    /// The same error with `hint` in place of an empty one.
+    /// Sets the hint if there is none.
     #[must_use]
     pub fn or_hint(mut self, hint: impl Into<String>) -> Self {
         if self.0.problem.hint.is_empty() {
@@ -247,7 +246,7 @@ impl Error {
         self
     }
 
-    /// The same error with `more` at the end of its detail.
+    /// Appends `more` to the detail.
     #[must_use]
     pub fn with_detail(mut self, more: &str) -> Self {
         self.0.problem.detail.push_str(more);
@@ -255,7 +254,7 @@ impl Error {
     }
 }
 
-/// Problem and `ErrorInfo` reason of a `google.rpc.Status`, as far as they are there and decode.
+/// Returns the problem and the `ErrorInfo` reason of a `google.rpc.Status`, if they are present and decode.
 fn details(bytes: &[u8]) -> (Option<Problem>, Option<String>) {
     let mut problem = None;
     let mut info = None;

@@ -1,4 +1,4 @@
-//! What comes back from a call: the message, and what the answer says about itself.
+//! The response to a call: its message and metadata.
 
 use std::time::Duration;
 
@@ -7,17 +7,17 @@ use tonic::metadata::MetadataMap;
 
 use crate::Downgrade;
 
-/// An answer of the mesh.
+/// A response from the mesh.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Answer<T> {
     /// The RPC's response, as the server sent it.
     pub message: T,
-    /// What came beside it.
+    /// The response's metadata.
     pub meta: Meta,
 }
 
 impl<T> Answer<T> {
-    /// The same answer around another message.
+    /// Maps the message and keeps the metadata.
     pub fn map<U>(self, f: impl FnOnce(T) -> U) -> Answer<U> {
         Answer {
             message: f(self.message),
@@ -26,39 +26,39 @@ impl<T> Answer<T> {
     }
 }
 
-/// The metadata of an answer. A member is absent where the server did not send it or sent something unreadable.
+/// The metadata of a response. A member is absent if the server did not send it or sent an unreadable value.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Meta {
     /// `etag`: the record's ETag after this call.
     pub etag: Option<String>,
-    /// `mesh-revision`: the revision that the answer shows.
+    /// `mesh-revision`: the revision that the response reflects.
     pub revision: Option<u64>,
     /// `mesh-epoch`: the mesh's fencing number.
     pub epoch: Option<u64>,
     /// `mesh-request-id`: the request's id in the mesh's logs, traces and audit trail.
     pub request_id: Option<String>,
-    /// `mesh-replayed`: true where this is the stored answer of an earlier attempt with the same idempotency key.
+    /// `mesh-replayed`: true if this is the stored response to an earlier attempt with the same idempotency key.
     pub replayed: bool,
-    /// `mesh-dry-run`: true where nothing was changed.
+    /// `mesh-dry-run`: true if nothing was changed.
     pub dry_run: bool,
-    /// `mesh-approval-needed`: who would have to agree, beside the caller, before what a dry run shows takes effect.
+    /// `mesh-approval-needed`: for a dry run, the approvers that the real change would need besides the caller.
     pub approval_needed: Option<String>,
-    /// `mesh-preview-bin`: with a dry run, every check that was made and what would change. Records of changes that do not
-    /// fit into metadata are left out, which `truncated` says.
+    /// `mesh-preview-bin`: for a dry run, every check and the changes. Changes that do not fit into metadata are
+    /// omitted, and `truncated` is set.
     pub preview: Option<Box<proto::v1::Preview>>,
-    /// The endpoint that answered.
+    /// The endpoint that responded.
     pub endpoint: String,
     /// The cluster of that endpoint; absent if the mesh has one cluster.
     pub cluster: Option<String>,
     /// `mesh-staleness-ms`: the age of a local read from a cluster that is not active.
     pub staleness: Option<Duration>,
-    /// What it was asked over: `h3` or `h2`.
+    /// The transport used: `h3` or `h2`.
     pub transport: &'static str,
-    /// Why that is not `h3`, where HTTP/3 was tried.
+    /// The reason for falling back to `h2`, if HTTP/3 was tried.
     pub downgrade: Option<Downgrade>,
-    /// The idempotency key that the call carried; empty for reads, and for changes that the mesh keeps no key of.
+    /// The call's idempotency key. Empty for reads, and for changes that have none.
     pub idempotency_key: String,
-    /// How many requests it took, redirects and retries included.
+    /// The number of requests, including redirects and retries.
     pub attempts: u32,
 }
 

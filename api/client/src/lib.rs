@@ -1,18 +1,23 @@
-//! The Rust SDK of MeshKit: what the `mesh` command line, tests and automation speak to a mesh with.
+//! The Rust SDK of MeshKit, used by the `mesh` command line, by tests and by automation.
 //!
-//! It owns the caller's side of the contract: where to connect and as whom ([`Context`]), HTTP/3 where it can be had and
-//! HTTP/2 where not ([`Transport`]), finding a node that answers and following the leader and the active cluster ([`Client`]), retries that
-//! cannot apply twice (one idempotency key per mutation, kept over every attempt), typed errors ([`Error`]), the
-//! offline check of the audit trail (`audit`), which peer serves which key ([`Router`]), and what a data-plane peer
-//! has to do so that nobody else serves what it serves ([`Peer`]).
+//! It implements the client side of the contract:
+//!
+//! - endpoints and credentials ([`Context`]);
+//! - HTTP/3 with fallback to HTTP/2 ([`Transport`]);
+//! - finding a live node, and following the leader and the active cluster ([`Client`]);
+//! - retries that never apply a mutation twice, because all attempts share one idempotency key;
+//! - typed errors ([`Error`]);
+//! - offline verification of the audit trail (`audit`);
+//! - routing keys to peers ([`Router`]);
+//! - the data-plane side of exclusive shard ownership ([`Peer`]).
 //!
 //! Applications add the crate `meshkit`, which re-exports this one without the default feature `audit`.
 //!
-//! It deliberately does not own: how anything is shown (that is `cli/`), what the rules of the mesh are (that is
-//! `statemachine/`), and any cache of the mesh's state but the map of shards and the clusters' endpoints.
+//! It must not contain output formatting (see `cli/`) or the mesh's rules (see `statemachine/`). It caches only the
+//! shard map and the clusters' endpoints.
 //!
-//! A program that is written against one release compiles with every later one. Messages and options gain fields, and enums
-//! variants: make the first with `..Default::default()`, and match the second with a wildcard.
+//! A program written against one release compiles with every later one. Messages and options may gain fields, so build
+//! them with `..Default::default()`. Enums may gain variants, so match them with a wildcard.
 //!
 //! ```no_run
 //! # extern crate meshkit_api_client as api_client;

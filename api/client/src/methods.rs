@@ -7,20 +7,20 @@ use crate::{Answer, CallOptions, Client, Result};
 
 /// One RPC of the contract.
 pub trait Method: 'static {
-    /// What is sent.
+    /// The request message.
     type Request: Wire + Clone;
-    /// What comes back.
+    /// The response message.
     type Response: Wire;
     /// `/package.Service/Method`
     const PATH: &'static str;
-    /// True where the call changes replicated state, so that only the leader serves it. Without a [`key`](Self::key) it
-    /// is not repeated once it may have been carried out.
+    /// True if the call changes replicated state, so that only the leader serves it. Without a [`key`](Self::key), it
+    /// is not retried once it may have been applied.
     const MUTATION: bool;
-    /// True where only the leader answers: asked there first.
+    /// True if only the leader serves the call, so that it is sent there first.
     const LEADER: bool = Self::MUTATION;
-    /// The request's own idempotency key, where the message has a field for it.
+    /// Returns the request's idempotency key field, if the message has one.
     fn key(request: &mut Self::Request) -> Option<&mut String>;
-    /// Whether nothing is to be changed, only to be said what would be.
+    /// Returns true if the request is a dry run.
     fn is_dry_run(request: &Self::Request) -> bool;
     /// Returns the cluster that has to serve the request, if the request names one.
     fn cluster(_request: &Self::Request) -> Option<&str> {
@@ -28,7 +28,7 @@ pub trait Method: 'static {
     }
 }
 
-/// A method as calls are carried out, which need not know its messages.
+/// The properties of a method, without its message types.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Rpc {
     /// [`Method::PATH`]
@@ -58,14 +58,14 @@ pub(crate) trait Keyed: Send + Sync {
     fn key(&mut self) -> Option<&mut String>;
     /// [`Method::cluster`]
     fn cluster(&self) -> Option<&str>;
-    /// As it is sent.
+    /// Encodes the request.
     fn to_wire(&self) -> Bytes;
 }
 
 /// The request of a method.
-pub(crate) struct Asked<M: Method>(pub(crate) M::Request);
+pub(crate) struct TypedRequest<M: Method>(pub(crate) M::Request);
 
-impl<M: Method> Keyed for Asked<M> {
+impl<M: Method> Keyed for TypedRequest<M> {
     fn key(&mut self) -> Option<&mut String> {
         M::key(&mut self.0)
     }
@@ -81,15 +81,15 @@ impl<M: Method> Keyed for Asked<M> {
 
 /// The fields that every mutation of a record has.
 pub trait Mutation: Default {
-    /// Why, for the audit trail.
+    /// Sets the reason, for the audit trail.
     fn set_reason(&mut self, reason: String);
-    /// The change ticket, for the audit trail.
+    /// Sets the change ticket, for the audit trail.
     fn set_ticket(&mut self, ticket: String);
-    /// Answer what would happen, change nothing.
+    /// Makes the request a dry run, which reports its effects and changes nothing.
     fn set_dry_run(&mut self, dry_run: bool);
-    /// Only where the record's ETag is this.
+    /// Applies the request only if the record has this ETag.
     fn set_if_match(&mut self, etag: String);
-    /// Only where the mesh is at this revision.
+    /// Applies the request only if the mesh is at this revision.
     fn set_if_revision(&mut self, revision: u64);
     /// Makes a retry safe.
     fn set_idempotency_key(&mut self, key: String);
@@ -172,13 +172,13 @@ macro_rules! methods {
 methods! {
     /// Lists peers in order of id, all pages at one revision.
     read list_peers = ListPeers("PeerService", "ListPeers"): ListPeersRequest -> ListPeersResponse;
-    /// One peer.
+    /// Returns one peer.
     read get_peer = GetPeer("PeerService", "GetPeer"): GetPeerRequest -> Peer;
-    /// Adds a peer. The same id twice answers `already_exists`.
+    /// Adds a peer. Fails with `already_exists` if the id is taken.
     record register_peer = RegisterPeer("PeerService", "RegisterPeer"): RegisterPeerRequest -> Peer;
-    /// Changes what was said about a peer when it was registered; what is not given stays as it is.
+    /// Changes a peer's attributes. Omitted fields stay unchanged.
     record patch_peer = PatchPeer("PeerService", "PatchPeer"): PatchPeerRequest -> Peer;
-    /// Removes a peer that holds nothing. Answers the record as it was last.
+    /// Removes a peer that holds nothing. Returns its last state.
     record deregister_peer = DeregisterPeer("PeerService", "DeregisterPeer"): DeregisterPeerRequest -> Peer;
     /// Registers a peer of a service and returns its secret. [`Peer::join`](crate::Peer::join) also runs the peer.
     record join_peer = JoinPeer("JoinService", "JoinPeer"): JoinPeerRequest -> JoinPeerResponse;
@@ -188,7 +188,7 @@ methods! {
     record cordon_peer = CordonPeer("PeerService", "CordonPeer"): CordonPeerRequest -> Peer;
     /// Lets new work reach the peer again.
     record uncordon_peer = UncordonPeer("PeerService", "UncordonPeer"): UncordonPeerRequest -> Peer;
-    /// Starts moving everything off the peer; `operation` of the answer names the operation to follow.
+    /// Starts moving all work off the peer. The response's `operation` names the operation to follow.
     record drain_peer = DrainPeer("PeerService", "DrainPeer"): DrainPeerRequest -> Peer;
     /// Drains all peers that a selector selects, a few at a time, as one operation.
     record drain_peers = DrainPeers("PeerService", "DrainPeers"): DrainPeersRequest -> Operation;
@@ -196,53 +196,53 @@ methods! {
     record undrain_peer = UndrainPeer("PeerService", "UndrainPeer"): UndrainPeerRequest -> Peer;
     /// Lists operations, newest first, all pages at one revision.
     read list_operations = ListOperations("OperationService", "ListOperations"): ListOperationsRequest -> ListOperationsResponse;
-    /// One operation. For a long poll use [`Client::wait_operation`].
+    /// Returns one operation. For a long poll, use [`Client::wait_operation`].
     read get_operation = GetOperation("OperationService", "GetOperation"): GetOperationRequest -> Operation;
-    /// Cancels a running operation and unwinds what it did.
+    /// Cancels a running operation and undoes its changes.
     record cancel_operation = CancelOperation("OperationService", "CancelOperation"): CancelOperationRequest -> Operation;
     /// Lists requests for approval, newest first, all pages at one revision.
     read list_approvals = ListApprovals("ApprovalService", "ListApprovals"): ListApprovalsRequest -> ListApprovalsResponse;
-    /// One request for approval, with what it would change.
+    /// Returns one approval request, with its effects.
     read get_approval = GetApproval("ApprovalService", "GetApproval"): GetApprovalRequest -> Approval;
-    /// Agrees to a request of somebody else. The last who has to agree carries it out.
+    /// Approves another person's request. The last required approval applies it.
     record approve_approval = ApproveApproval("ApprovalService", "ApproveApproval"): ApproveApprovalRequest -> Approval;
-    /// Says no to a request, or takes it back.
+    /// Rejects a request, or withdraws the caller's own.
     record reject_approval = RejectApproval("ApprovalService", "RejectApproval"): RejectApprovalRequest -> Approval;
     /// Lists the audit trail in order of revision, or newest first.
     read list_audit_records = ListAuditRecords("AuditService", "ListAuditRecords"): ListAuditRecordsRequest -> ListAuditRecordsResponse;
     /// Lists the audit trail's signed checkpoints in order of revision.
     read list_audit_checkpoints = ListAuditCheckpoints("AuditService", "ListAuditCheckpoints"): ListAuditCheckpointsRequest -> ListAuditCheckpointsResponse;
-    /// How the cluster is, as the answering node sees it. Answers without a quorum too.
+    /// Returns the cluster's status as the contacted node sees it. Works without a quorum.
     read get_status = GetStatus("ClusterService", "GetStatus"): GetStatusRequest -> Status;
-    /// The nodes of the cluster, and the ids that were removed.
+    /// Lists the cluster's nodes and the removed ids.
     read list_members = ListMembers("ClusterService", "ListMembers"): ListMembersRequest -> ListMembersResponse;
-    /// Takes a node out for good.
+    /// Removes a node permanently.
     admin remove_member = RemoveMember("ClusterService", "RemoveMember"): RemoveMemberRequest -> ListMembersResponse;
-    /// Hands leadership to a voter that has caught up.
+    /// Transfers leadership to a voter that has caught up.
     admin transfer_leadership = TransferLeadership("ClusterService", "TransferLeadership"): TransferLeadershipRequest -> Status;
-    /// Gives leave for one new node to join within a time.
+    /// Invites one new node to join within a time limit.
     admin invite_member = InviteMember("ClusterService", "InviteMember"): InviteMemberRequest -> Invitation;
-    /// Adds a node that receives the log and does not vote.
+    /// Adds a learner: a node that receives the log and does not vote.
     admin add_member = AddMember("ClusterService", "AddMember"): AddMemberRequest -> ListMembersResponse;
-    /// Lets a node vote that has caught up.
+    /// Promotes a learner that has caught up to voter.
     admin promote_member = PromoteMember("ClusterService", "PromoteMember"): PromoteMemberRequest -> ListMembersResponse;
-    /// What is wrong with which node.
+    /// Lists the active alarms.
     read list_alarms = ListAlarms("ClusterService", "ListAlarms"): ListAlarmsRequest -> ListAlarmsResponse;
-    /// Takes an alarm down.
+    /// Clears an alarm.
     admin disarm_alarm = DisarmAlarm("ClusterService", "DisarmAlarm"): DisarmAlarmRequest -> ListAlarmsResponse;
-    /// How much history there is.
+    /// Returns the range of retained history.
     read get_history = GetHistory("ClusterService", "GetHistory"): GetHistoryRequest -> History;
-    /// Lets go of history and audit below a revision.
+    /// Deletes history and audit before a revision.
     record compact_history = CompactHistory("ClusterService", "CompactHistory"): CompactHistoryRequest -> Compaction;
-    /// What the nodes can do, and what is in force.
+    /// Returns the current feature level and the level that each node supports.
     read get_upgrade = GetUpgrade("ClusterService", "GetUpgrade"): GetUpgradeRequest -> Upgrade;
-    /// Raises the feature level to what every node can do.
+    /// Raises the feature level to one that every node supports.
     record finalize_upgrade = FinalizeUpgrade("ClusterService", "FinalizeUpgrade"): FinalizeUpgradeRequest -> FeatureLevel;
     /// Lists cluster descriptors in order of id, all pages at one revision.
     read list_clusters = ListClusters("ClusterDescriptorService", "ListClusters"): ListClustersRequest -> ListClustersResponse;
-    /// One cluster's descriptor.
+    /// Returns one cluster's descriptor.
     read get_cluster = GetCluster("ClusterDescriptorService", "GetCluster"): GetClusterRequest -> Cluster;
-    /// Writes a cluster's descriptor, whole.
+    /// Creates or replaces a cluster's descriptor.
     record apply_cluster = ApplyCluster("ClusterDescriptorService", "ApplyCluster"): ApplyClusterRequest -> Cluster;
     /// Begins a planned failover, whose operation the response names. With `emergency` the cluster takes over at once.
     record promote_cluster = PromoteCluster("ClusterDescriptorService", "PromoteCluster"): PromoteClusterRequest -> Cluster, in cluster_taking_over;
@@ -266,45 +266,45 @@ methods! {
     record deliver_hand_over = DeliverHandOver("ReplicationService", "DeliverHandOver"): DeliverHandOverRequest -> ReplicationStatus;
     /// Lists namespaces in order of id, all pages at one revision.
     read list_namespaces = ListNamespaces("NamespaceService", "ListNamespaces"): ListNamespacesRequest -> ListNamespacesResponse;
-    /// One namespace.
+    /// Returns one namespace.
     read get_namespace = GetNamespace("NamespaceService", "GetNamespace"): GetNamespaceRequest -> Namespace;
-    /// Makes a namespace. Its shards are made by the operation that the answer names.
+    /// Creates a namespace. The operation that the response names creates its shards.
     record create_namespace = CreateNamespace("NamespaceService", "CreateNamespace"): CreateNamespaceRequest -> Namespace;
-    /// Changes by which preference shards are placed, and how many copies there are.
+    /// Changes a namespace's placement strategy and number of replicas.
     record reshape_namespace = ReshapeNamespace("NamespaceService", "ReshapeNamespace"): ReshapeNamespaceRequest -> Namespace;
-    /// Changes what a namespace's moves are held to, whole.
+    /// Replaces a namespace's move policy.
     record set_namespace_policy = SetNamespacePolicy("NamespaceService", "SetNamespacePolicy"): SetNamespacePolicyRequest -> Namespace;
-    /// Takes a namespace away by an operation.
+    /// Starts an operation that deletes a namespace.
     record delete_namespace = DeleteNamespace("NamespaceService", "DeleteNamespace"): DeleteNamespaceRequest -> Namespace;
     /// Lists shards in order of namespace and number, all pages at one revision.
     read list_shards = ListShards("ShardService", "ListShards"): ListShardsRequest -> ListShardsResponse;
-    /// One shard, as it is or as it was.
+    /// Returns one shard, now or at an earlier revision.
     read get_shard = GetShard("ShardService", "GetShard"): GetShardRequest -> Shard;
-    /// The shard that a key belongs to. Whoever asks often keeps a [`ShardMap`](crate::ShardMap).
+    /// Returns the shard of a key. For frequent lookups, use a [`ShardMap`](crate::ShardMap).
     read locate_shard = LocateShard("ShardService", "LocateShard"): LocateShardRequest -> Shard;
-    /// What became of a shard, newest first.
+    /// Lists a shard's history, newest first.
     read list_shard_history = ListShardHistory("ShardService", "ListShardHistory"): ListShardHistoryRequest -> ListShardHistoryResponse;
-    /// What differs between two revisions.
+    /// Returns the shards that differ between two revisions.
     read diff_shards = DiffShards("ShardService", "DiffShards"): DiffShardsRequest -> DiffShardsResponse;
-    /// What a change would move. Nothing is done.
+    /// Returns the moves that a change would cause, without making it.
     read simulate_shards = SimulateShards("ShardService", "SimulateShards"): SimulateShardsRequest -> SimulateShardsResponse;
     /// Begins to move a shard to another owner.
     record move_shard = MoveShard("ShardService", "MoveShard"): MoveShardRequest -> Shard;
-    /// Gives a move up that has not switched yet.
+    /// Cancels a move that has not switched owners yet.
     record cancel_move = CancelMove("ShardService", "CancelMove"): CancelMoveRequest -> Shard;
-    /// A peer has done what a move waits for from it.
+    /// Reports that a peer has completed its step of a move.
     record acknowledge_move = AcknowledgeMove("ShardService", "AcknowledgeMove"): AcknowledgeMoveRequest -> Shard;
-    /// The shard stays where it is, and is served.
+    /// Keeps a shard on its current owner, which still serves it.
     record pause_shard = PauseShard("ShardService", "PauseShard"): PauseShardRequest -> Shard;
-    /// A paused shard may be moved again.
+    /// Allows a paused shard to move again.
     record resume_shard = ResumeShard("ShardService", "ResumeShard"): ResumeShardRequest -> Shard;
-    /// Nobody serves the shard.
+    /// Stops a shard from being served.
     record disable_shard = DisableShard("ShardService", "DisableShard"): DisableShardRequest -> Shard;
-    /// The owner of a disabled shard serves it again, under a new token.
+    /// Lets the owner serve a disabled shard again, under a new token.
     record enable_shard = EnableShard("ShardService", "EnableShard"): EnableShardRequest -> Shard;
-    /// A peer says that it is there, and is told for how long it may serve; a [`Peer`](crate::peer::Peer) does so by itself.
+    /// Reports that a peer is alive, and returns its lease. A [`Peer`](crate::peer::Peer) does this automatically.
     leader heartbeat = Heartbeat("PresenceService", "Heartbeat"): HeartbeatRequest -> HeartbeatResponse;
-    /// What the leader has heard of peers, in order of id.
+    /// Lists the peers' latest heartbeats in order of id.
     read list_presence = ListPresence("PresenceService", "ListPresence"): ListPresenceRequest -> ListPresenceResponse;
     /// Lists the load of shards, as their owners report it to the leader.
     read list_shard_loads = ListShardLoads("PresenceService", "ListShardLoads"): ListShardLoadsRequest -> ListShardLoadsResponse;
@@ -322,7 +322,7 @@ methods! {
     record cancel_rebalance_plan = CancelRebalancePlan("RebalanceService", "CancelRebalancePlan"): CancelRebalancePlanRequest -> RebalancePlan;
     /// Keeps an executing plan from beginning more moves.
     record pause_rebalance_plan = PauseRebalancePlan("RebalanceService", "PauseRebalancePlan"): PauseRebalancePlanRequest -> RebalancePlan;
-    /// Lets a paused plan go on.
+    /// Resumes a paused plan.
     record resume_rebalance_plan = ResumeRebalancePlan("RebalanceService", "ResumeRebalancePlan"): ResumeRebalancePlanRequest -> RebalancePlan;
     /// Returns a new, pending plan that moves back the shards that have not moved on since.
     record rollback_rebalance_plan = RollbackRebalancePlan("RebalanceService", "RollbackRebalancePlan"): RollbackRebalancePlanRequest -> RebalancePlan;
@@ -330,25 +330,25 @@ methods! {
     read get_rebalancer = GetRebalancer("RebalanceService", "GetRebalancer"): GetRebalancerRequest -> Rebalancer;
     /// Explains why shards move or stay, for the mesh or for one peer.
     read explain_rebalancer = ExplainRebalancer("RebalanceService", "ExplainRebalancer"): ExplainRebalancerRequest -> RebalancerExplanation;
-    /// All settings.
+    /// Returns all settings.
     read get_config = GetConfig("ConfigService", "GetConfig"): GetConfigRequest -> Config;
-    /// Sets settings; those that are not named stay.
+    /// Changes settings. Those that are not named stay unchanged.
     record patch_config = PatchConfig("ConfigService", "PatchConfig"): PatchConfigRequest -> Config;
-    /// Versions of the settings, newest first.
+    /// Lists versions of the settings, newest first.
     read list_config_versions = ListConfigVersions("ConfigService", "ListConfigVersions"): ListConfigVersionsRequest -> ListConfigVersionsResponse;
-    /// Goes back to the settings as they were at a revision.
+    /// Restores the settings of an earlier revision.
     record rollback_config = RollbackConfig("ConfigService", "RollbackConfig"): RollbackConfigRequest -> Config;
-    /// Everything that helps to find out what is wrong with the answering node.
+    /// Returns the diagnostics of the contacted node.
     read get_node_report = GetNodeReport("NodeService", "GetNodeReport"): GetNodeReportRequest -> NodeReport;
-    /// Changes how much the answering node logs, for a while.
+    /// Changes the log level of the contacted node temporarily.
     read set_log_level = SetLogLevel("NodeService", "SetLogLevel"): SetLogLevelRequest -> LogLevel;
-    /// Whether the caller may do something.
+    /// Checks if the caller may perform an action.
     read can_i = CanI("AuthService", "CanI"): CanIRequest -> CanIResponse;
-    /// Everything that can be asked of a node, and whether the caller may.
+    /// Lists all actions, and whether the caller may perform each.
     read list_actions = ListActions("AuthService", "ListActions"): ListActionsRequest -> ListActionsResponse;
-    /// Trades the token for a session of a browser; its cookie is in the answer's metadata.
+    /// Exchanges the token for a browser session. The cookie is in the response's metadata.
     read begin_session = BeginSession("AuthService", "BeginSession"): BeginSessionRequest -> Session;
-    /// The session that the request's cookie names.
+    /// Returns the session that the request's cookie names.
     read get_session = GetSession("AuthService", "GetSession"): GetSessionRequest -> Session;
     /// Ends the session that the request's cookie names.
     read end_session = EndSession("AuthService", "EndSession"): EndSessionRequest -> EndSessionsResponse;

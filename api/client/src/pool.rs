@@ -1,5 +1,5 @@
-//! One connection per endpoint, opened when it is first needed and again after it broke: HTTP/3 where it can be had,
-//! HTTP/2 otherwise.
+//! Connection pool with one connection per endpoint, opened on first use and after a break. It prefers HTTP/3 and falls
+//! back to HTTP/2.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -17,13 +17,13 @@ mod race;
 mod unsent;
 
 pub(crate) use connection::{Connection, is_untouched};
-use race::{Patience, Won, race};
+use race::{RaceTimeouts, Winner, race};
 
-/// Connections kept at most; leaders that were followed count too.
+/// Maximum number of pooled connections, including those to leaders from redirects.
 const CONNECTIONS_MAX: usize = 32;
-/// How long a node is spoken to over HTTP/2 at once, after HTTP/3 was not to be had.
-const REMEMBERED: Duration = Duration::from_secs(180);
-/// How long HTTP/3 may take where nothing waits for it.
+/// After HTTP/3 fails, a node is contacted directly over HTTP/2 for this long.
+const FALLBACK_DURATION: Duration = Duration::from_secs(180);
+/// Timeout of a background attempt to restore HTTP/3.
 const IN_BACKGROUND_MAX: Duration = Duration::from_secs(2);
 
 /// The open connections of a client.
@@ -33,17 +33,17 @@ pub(crate) struct Pool {
     slots: Mutex<BTreeMap<Endpoint, Arc<Slot>>>,
 }
 
-/// The place of one endpoint's connection. Whoever holds the gate opens it; the others wait for that.
+/// The slot for one endpoint's connection. The task that holds the gate opens it, and the others wait.
 #[derive(Default)]
 struct Slot {
     gate: tokio::sync::Mutex<()>,
     live: Mutex<Option<Connection>>,
-    fallen: Mutex<Option<Fallen>>,
+    fallback: Mutex<Option<Fallback>>,
 }
 
-/// HTTP/3 was not to be had.
+/// A recent fallback from HTTP/3 to HTTP/2.
 #[derive(Clone, Copy)]
-struct Fallen {
+struct Fallback {
     why: Downgrade,
     until: Instant,
 }
@@ -57,7 +57,7 @@ impl Pool {
         }
     }
 
-    /// The connection to `endpoint`, opened now if there is none that lives. Fails at `deadline` at the latest.
+    /// Returns the connection to `endpoint`, and opens one if none is alive. Fails at `deadline` at the latest.
     pub(crate) async fn get(&self, endpoint: &Endpoint, deadline: Instant) -> Result<Connection, ConnectError> {
         let slot = self.slot(endpoint);
         if let Some(connection) = slot.living() {
@@ -80,42 +80,42 @@ impl Pool {
             Err(_) => Err(ConnectError {
                 stage: Stage::Timeout,
                 detail: match self.transport {
-                    Transport::H3 => "no answer over UDP".to_owned(),
-                    Transport::Auto | Transport::H2 => "no answer".to_owned(),
+                    Transport::H3 => "no response over UDP".to_owned(),
+                    Transport::Auto | Transport::H2 => "no response".to_owned(),
                 },
             }),
         }
     }
 
-    /// Forgets the connection to `endpoint`, so that the next call opens another. Calls in flight on it go on.
+    /// Drops the connection to `endpoint` from the pool, so that the next call opens another. Calls in flight continue.
     pub(crate) fn forget(&self, endpoint: &Endpoint) {
         if let Some(slot) = self.slots.lock().get(endpoint) {
             *slot.live.lock() = None;
         }
     }
 
-    /// The same, where it was over UDP and fell silent: the next is over TCP.
+    /// Drops a QUIC connection that went silent. The next connection uses TCP.
     pub(crate) fn lost(&self, endpoint: &Endpoint) {
         if let Some(slot) = self.slots.lock().get(endpoint) {
             *slot.live.lock() = None;
-            slot.fall(Downgrade::Lost);
+            slot.fall_back(Downgrade::Lost);
         }
     }
 
-    /// The endpoints that are spoken to over HTTP/2 because HTTP/3 was not to be had, and why.
+    /// Returns the endpoints that fell back to HTTP/2, with the reasons.
     pub(crate) fn downgrades(&self) -> Vec<(Endpoint, Downgrade)> {
         let slots = self.slots.lock();
-        let fallen = slots.iter().filter_map(|(endpoint, slot)| {
+        let fallback = slots.iter().filter_map(|(endpoint, slot)| {
             let live = slot.live.lock();
             Some((endpoint.clone(), live.as_ref()?.downgrade?))
         });
-        fallen.collect()
+        fallback.collect()
     }
 
     fn slot(&self, endpoint: &Endpoint) -> Arc<Slot> {
         let mut slots = self.slots.lock();
         if slots.len() >= CONNECTIONS_MAX && !slots.contains_key(endpoint) {
-            // Only a cluster that changes its addresses for ever comes here; any one may go, it is opened again.
+            // This happens only if the cluster keeps changing its addresses. Evict any entry: it is reopened on demand.
             slots.pop_first();
         }
         Arc::clone(slots.entry(endpoint.clone()).or_default())
@@ -127,19 +127,19 @@ impl Pool {
             Transport::H3 => return self.open_h3(endpoint).await,
             Transport::Auto => {}
         }
-        if let Some(why) = slot.fallen() {
+        if let Some(why) = slot.fallback() {
             return self.open_h2(endpoint, Some(why)).await;
         }
         let Some(h3) = self.connector.connect_h3(endpoint) else {
             return self.open_h2(endpoint, None).await;
         };
-        // Which it was is known when it is over.
+        // Connect lazily, because the race decides if and when HTTP/2 is needed.
         let h2 = async { self.connector.connect(endpoint).await };
-        match race(h3, h2, self.patience(slot)).await? {
-            Won::H3(dialled) => Connection::h3(endpoint, dialled),
-            Won::H2(stream, why) => {
-                tracing::debug!(%endpoint, %why, "HTTP/2, because HTTP/3 cannot be had");
-                slot.fall(why);
+        match race(h3, h2, self.race_timeouts(slot)).await? {
+            Winner::H3(dialled) => Connection::h3(endpoint, dialled),
+            Winner::H2(stream, why) => {
+                tracing::debug!(%endpoint, %why, "falling back to HTTP/2");
+                slot.fall_back(why);
                 Connection::h2(endpoint, stream, Some(why)).await
             }
         }
@@ -153,30 +153,30 @@ impl Pool {
         let Some(h3) = self.connector.connect_h3(endpoint) else {
             return Err(ConnectError {
                 stage: Stage::Http3,
-                detail: "it always has TLS, which this endpoint has not".to_owned(),
+                detail: "it requires TLS, which this endpoint does not use".to_owned(),
             });
         };
         Connection::h3(endpoint, h3.await.map_err(|error| error.error)?)
     }
 
-    /// How long HTTP/3 is waited for, given what is known of the other nodes.
-    fn patience(&self, slot: &Slot) -> Patience {
+    /// Returns the timeouts of the race. They are shorter if UDP to another node is blocked.
+    fn race_timeouts(&self, slot: &Slot) -> RaceTimeouts {
         let slots = self.slots.lock();
         let others = slots.values().filter(|other| !std::ptr::eq(Arc::as_ptr(other), slot));
-        let blocked = others.filter_map(|other| other.fallen()).any(|why| match why {
+        let blocked = others.filter_map(|other| other.fallback()).any(|why| match why {
             Downgrade::Timeout | Downgrade::Unreachable | Downgrade::Lost => true,
             Downgrade::Refused | Downgrade::Handshake => false,
         });
-        if blocked { Patience::AGAIN } else { Patience::FIRST }
+        if blocked { RaceTimeouts::AGAIN } else { RaceTimeouts::FIRST }
     }
 
-    /// Tries HTTP/3 again where it is time to. Nobody waits for it: what comes meanwhile goes over HTTP/2.
+    /// Retries HTTP/3 in the background if that is due. Calls use HTTP/2 meanwhile.
     fn try_again(&self, endpoint: &Endpoint, slot: &Arc<Slot>) {
         let now = Instant::now();
         {
-            let mut fallen = slot.fallen.lock();
-            match &mut *fallen {
-                Some(fallen) if fallen.until <= now => fallen.until = now + REMEMBERED,
+            let mut fallback = slot.fallback.lock();
+            match &mut *fallback {
+                Some(fallback) if fallback.until <= now => fallback.until = now + FALLBACK_DURATION,
                 Some(_) | None => return,
             }
         }
@@ -184,17 +184,17 @@ impl Pool {
             return;
         };
         let (endpoint, slot) = (endpoint.clone(), Arc::clone(slot));
-        // Ends by itself, soon.
+        // The timeout ends this task.
         tokio::spawn(async move {
             match tokio::time::timeout(IN_BACKGROUND_MAX, h3).await {
                 Ok(Ok(dialled)) => {
                     if let Ok(connection) = Connection::h3(&endpoint, dialled) {
-                        *slot.fallen.lock() = None;
+                        *slot.fallback.lock() = None;
                         *slot.live.lock() = Some(connection);
                     }
                 }
-                Ok(Err(error)) => slot.fall(error.why),
-                Err(_) => slot.fall(Downgrade::Timeout),
+                Ok(Err(error)) => slot.fall_back(error.why),
+                Err(_) => slot.fall_back(Downgrade::Timeout),
             }
         });
     }
@@ -209,18 +209,18 @@ impl Slot {
             .cloned()
     }
 
-    /// Why HTTP/3 is not tried, as long as that is remembered.
-    fn fallen(&self) -> Option<Downgrade> {
-        let fallen = *self.fallen.lock();
-        fallen
-            .filter(|fallen| fallen.until > Instant::now())
-            .map(|fallen| fallen.why)
+    /// Returns the reason for a fallback that has not expired yet.
+    fn fallback(&self) -> Option<Downgrade> {
+        let fallback = *self.fallback.lock();
+        fallback
+            .filter(|fallback| fallback.until > Instant::now())
+            .map(|fallback| fallback.why)
     }
 
-    fn fall(&self, why: Downgrade) {
-        *self.fallen.lock() = Some(Fallen {
+    fn fall_back(&self, why: Downgrade) {
+        *self.fallback.lock() = Some(Fallback {
             why,
-            until: Instant::now() + REMEMBERED,
+            until: Instant::now() + FALLBACK_DURATION,
         });
     }
 }

@@ -1,8 +1,8 @@
 //! Randomness and wall time, which simulation replaces.
 
-/// Where the SDK gets randomness (jitter, idempotency keys) and wall time (the time inside a ULID) from.
+/// The SDK's source of randomness (jitter, idempotency keys) and wall time (the timestamp of a ULID).
 ///
-/// A deterministic simulation plugs its own; [`SystemEntropy`] is the operating system's.
+/// A deterministic simulation supplies its own. [`SystemEntropy`] uses the operating system's.
 pub trait Entropy: Send + Sync + 'static {
     /// A uniformly random number.
     fn random(&self) -> u64;
@@ -27,7 +27,7 @@ impl Entropy for SystemEntropy {
     }
 }
 
-/// A fresh ULID: 26 characters, sortable by the time of minting.
+/// Returns a fresh ULID: 26 characters, sortable by creation time.
 pub(crate) fn ulid(entropy: &dyn Entropy) -> String {
     let random = (u128::from(entropy.random()) << 64) | u128::from(entropy.random());
     ulid::Ulid::from_parts(entropy.wall_ms(), random).to_string()

@@ -1,4 +1,4 @@
 //! Building label selectors.
 
-/// A label's value as it stands in a selector: `format!("team={}", quote("web,db"))`. Quotes take feature level 3.
+/// Quotes a label's value for a selector: `format!("team={}", quote("web,db"))`. Quotes need feature level 3.
 pub use statemachine_rules::selector::quote;

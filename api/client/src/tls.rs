@@ -1,5 +1,4 @@
-//! TLS as a client: the context's CA, the caller's certificate if there is one, over TCP with HTTP/2 and over QUIC with
-//! HTTP/3.
+//! Client-side TLS with the context's CA and optional client certificate, for HTTP/2 over TCP and HTTP/3 over QUIC.
 
 use std::{net::SocketAddr, ops::RangeInclusive, path::Path, sync::Arc, time::Duration};
 
@@ -19,12 +18,12 @@ use crate::{
 mod period;
 pub(crate) mod validity;
 
-/// How often a QUIC connection asks for a sign of life while nothing else is said. A node whose program has ended is
-/// noticed with the first datagram that its machine refuses, so this is how much later that may be than over TCP.
+/// The keep-alive interval of an idle QUIC connection. A dead node is detected at the first refused datagram, so
+/// detection may lag TCP by this much.
 const PING_INTERVAL: Duration = Duration::from_millis(500);
-/// How long nothing may be heard on a QUIC connection.
+/// The idle timeout of a QUIC connection.
 const SILENCE_MAX: Duration = Duration::from_secs(8);
-/// Addresses of one name that are tried at most.
+/// Maximum number of addresses tried per host name.
 const ADDRESSES_MAX: usize = 4;
 
 /// Connects over TCP with TLS 1.3 or 1.2, and over QUIC with TLS 1.3. A loopback `http` endpoint is connected without
@@ -42,7 +41,7 @@ impl TlsConnect {
     /// Without `ca` only loopback `http` endpoints can be connected.
     ///
     /// # Errors
-    /// `invalid_argument` where a PEM holds no certificate or key, or they do not belong together.
+    /// `invalid_argument` if a PEM holds no certificate or key, or if they do not match.
     pub fn new(ca: Option<&[u8]>, identity: Option<(&[u8], &[u8])>) -> Result<Self, Error> {
         let identity = identity.map(|(cert, key)| (Pem::new("cert", cert), Pem::new("key", key)));
         Self::of_files(ca.map(|ca| Pem::new("ca", ca)), identity)
@@ -60,7 +59,7 @@ impl TlsConnect {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
-            .map_err(|error| Error::invalid(format!("TLS cannot be set up: {error}"), ""))?
+            .map_err(|error| Error::invalid(format!("cannot set up TLS: {error}"), ""))?
             .with_root_certificates(roots(ca)?);
         let mut certificate_validity = None;
         let mut config = match identity {
@@ -85,7 +84,7 @@ impl TlsConnect {
             ..Transport::default()
         };
         let quic = api_quic::config::client(&config, &transport)
-            .map_err(|error| Error::invalid(format!("TLS cannot be set up: {error}"), ""))?;
+            .map_err(|error| Error::invalid(format!("cannot set up TLS: {error}"), ""))?;
         config.alpn_protocols = vec![b"h2".to_vec()];
         Ok(Self {
             tls: Some(TlsConnector::from(Arc::new(config))),
@@ -95,7 +94,7 @@ impl TlsConnect {
     }
 }
 
-/// The certificates of a PEM file as trust anchors.
+/// Returns the certificates of a PEM file as trust anchors.
 pub(crate) fn roots(ca: Pem<'_>) -> Result<RootCertStore, Error> {
     let mut roots = RootCertStore::empty();
     for certificate in ca.certificates()? {
@@ -112,9 +111,9 @@ pub(crate) fn roots(ca: Pem<'_>) -> Result<RootCertStore, Error> {
 /// A PEM file that the caller named.
 #[derive(Clone, Copy)]
 pub(crate) struct Pem<'f> {
-    /// Its key in a context.
+    /// The context key that names the file.
     what: &'static str,
-    /// Its path, where it is known.
+    /// The file's path, if known.
     path: Option<&'f Path>,
     file: &'f [u8],
 }
@@ -232,7 +231,7 @@ async fn resolve(endpoint: &Endpoint) -> Result<Vec<SocketAddr>, ConnectError> {
     Ok(addresses.take(ADDRESSES_MAX).collect())
 }
 
-/// The same over TCP.
+/// Tries the addresses that the host resolves to, in order, over TCP.
 async fn dial(endpoint: &Endpoint) -> Result<TcpStream, ConnectError> {
     const EACH: Duration = Duration::from_millis(1_500);
     let network = |error: std::io::Error| ConnectError::new(Stage::Network, &error);
@@ -247,7 +246,7 @@ async fn dial(endpoint: &Endpoint) -> Result<TcpStream, ConnectError> {
             Err(_) => {
                 last = ConnectError {
                     stage: Stage::Timeout,
-                    detail: "no answer".to_owned(),
+                    detail: "no response".to_owned(),
                 }
             }
         }

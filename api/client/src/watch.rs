@@ -1,4 +1,4 @@
-//! Watches: streams that are taken up again where they broke off, on whatever node answers.
+//! Watches: streams that resume on any live node after an interruption.
 
 use std::time::Duration;
 
@@ -7,63 +7,62 @@ use tokio::time::Instant;
 
 use crate::{CallOptions, Client, Error, Method, Result, Stream};
 
-/// How long to pause after a stream that ended before it brought anything, so that a node that ends all of them is not
-/// asked in a loop.
+/// The delay before a failed stream is reopened. It avoids a busy loop against a node that ends every stream.
 const PAUSE: Duration = Duration::from_millis(200);
-/// How long a node may say nothing at the least; it says something within every progress interval.
+/// The minimum silence after which a stream counts as broken. A node sends a message in every progress interval.
 const SILENCE_MIN: Duration = Duration::from_secs(5);
-/// The progress interval where a request names none.
+/// The default progress interval.
 const PROGRESS: Duration = Duration::from_secs(1);
 
-/// What a message of a watch is, whatever it is about.
+/// The kind of a watch message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Part {
-    /// The first of a stream: who serves it, and how.
+    /// The first message of a stream, which identifies the serving node.
     Begun,
-    /// A piece of what there is; the last one says so.
+    /// One part of the initial snapshot.
     Snapshot {
-        /// Whether it is whole with this piece.
+        /// True for the last part.
         last: bool,
     },
-    /// One revision, whole.
+    /// All changes of one revision.
     Revision,
-    /// Nothing up to here was left out.
+    /// Confirms that the watch is complete up to this revision.
     Progress,
 }
 
-/// An RPC whose answer is a watch.
+/// An RPC whose response is a watch.
 pub trait WatchMethod: Method {
-    /// Goes on behind a token.
+    /// Sets the token after which the request resumes.
     fn resume(request: &mut Self::Request, token: String);
-    /// The request's own progress interval.
+    /// Returns the request's progress interval.
     fn progress_interval(request: &Self::Request) -> Option<&prost_types::Duration>;
-    /// What a message is, its token and its revision; none where this program does not know its kind.
+    /// Returns a message's kind, token and revision, or `None` if this release does not know its kind.
     fn read(message: &Self::Response) -> Option<(Part, &str, u64)>;
 }
 
-/// What a watch brings.
+/// An event of a watch.
 #[derive(Debug)]
 pub enum Event<T> {
-    /// What the mesh sent.
+    /// A message from the mesh.
     Message {
-        /// What it is.
+        /// The kind of the message.
         part: Part,
-        /// Itself.
+        /// The message.
         message: T,
     },
-    /// The stream broke off, and is taken up again: nothing is missed and nothing comes twice.
+    /// The stream broke and is being resumed. No revision is missed or repeated.
     Interrupted {
-        /// Why it broke off.
+        /// The cause.
         why: Error,
-        /// True where it begins anew, with a whole snapshot: what came of the one before is to be forgotten.
+        /// True if the watch restarts with a full snapshot. Discard any partial snapshot received before.
         anew: bool,
     },
 }
 
 /// A watch. Dropping it ends it.
 ///
-/// It moves to another node or cluster if one fails, and goes on behind the last token, so that every revision comes once and in
-/// order; that is checked here, too.
+/// If its node or cluster fails, it resumes on another after the last token. Every revision arrives once and in order,
+/// which the client also checks.
 pub struct Watch<M: WatchMethod> {
     client: Client,
     request: M::Request,
@@ -74,12 +73,12 @@ pub struct Watch<M: WatchMethod> {
     revision: u64,
     /// The epoch of the routing table when the stream began.
     epoch: Option<u64>,
-    /// Since when no stream brought anything.
+    /// The start of the current run of failures.
     failing: Option<Instant>,
 }
 
 impl Client {
-    /// Begins a watch. Connects with the first [`Watch::next`].
+    /// Creates a watch. It connects on the first [`Watch::next`].
     pub fn watch<M: WatchMethod>(&self, request: M::Request) -> Watch<M> {
         Watch {
             client: self.clone(),
@@ -96,30 +95,30 @@ impl Client {
 }
 
 impl<M: WatchMethod> Watch<M> {
-    /// Gives up after no node could be watched for this long; never otherwise.
+    /// Gives up after no node could be watched for this long. By default the watch retries forever.
     #[must_use]
     pub fn patience(mut self, patience: Duration) -> Self {
         self.patience = Some(patience);
         self
     }
 
-    /// Where to go on after everything that was taken; empty before the first token. Good on any node.
+    /// Returns the token that resumes after the last event, on any node. Empty before the first token.
     pub fn token(&self) -> &str {
         &self.token
     }
 
-    /// Leaves the node that serves it for another, and goes on there behind the same token.
+    /// Switches to another node, and resumes there after the current token.
     pub fn elsewhere(&mut self) {
         if let Some(stream) = self.stream.take() {
             self.client.avoid(&stream.meta.endpoint);
         }
     }
 
-    /// The next of it. Safe to be dropped while it waits.
+    /// Returns the next event. Cancel-safe.
     ///
     /// # Errors
-    /// What cannot be gone on from: `compacted`, `diverged`, `token_mismatch`, a credential that is refused, a bad
-    /// filter; and after [`Watch::patience`] whatever failed last.
+    /// A fatal error: `compacted`, `diverged`, `token_mismatch`, a rejected credential or an invalid filter. After
+    /// [`Watch::patience`], the last failure.
     pub async fn next(&mut self) -> Result<Event<M::Response>> {
         let Some(stream) = &mut self.stream else {
             return self.begin().await;
@@ -130,9 +129,9 @@ impl<M: WatchMethod> Watch<M> {
             return self.interrupted(why.into_retryable());
         }
         match stream.next().await {
-            Ok(Some(message)) => self.took(message),
+            Ok(Some(message)) => self.accept(message),
             Ok(None) => {
-                let detail = format!("{} ended the watch without a word", stream.meta.endpoint);
+                let detail = format!("{} ended the watch without an error", stream.meta.endpoint);
                 let why = Error::local("unavailable", tonic::Code::Unavailable, detail, "").into_retryable();
                 self.interrupted(why)
             }
@@ -140,7 +139,7 @@ impl<M: WatchMethod> Watch<M> {
         }
     }
 
-    /// Opens a stream and takes its first message.
+    /// Opens a stream and reads its first message.
     async fn begin(&mut self) -> Result<Event<M::Response>> {
         if self.failing.is_some() {
             tokio::time::sleep(PAUSE).await;
@@ -157,7 +156,7 @@ impl<M: WatchMethod> Watch<M> {
                 match stream.next().await {
                     Ok(Some(message)) => {
                         self.stream = Some(stream);
-                        self.took(message)
+                        self.accept(message)
                     }
                     Ok(None) => self.interrupted(Error::deadline("the watch ended at once", "")),
                     Err(why) => self.interrupted(why),
@@ -167,19 +166,19 @@ impl<M: WatchMethod> Watch<M> {
         }
     }
 
-    fn took(&mut self, message: M::Response) -> Result<Event<M::Response>> {
+    fn accept(&mut self, message: M::Response) -> Result<Event<M::Response>> {
         let Some((part, token, revision)) = M::read(&message) else {
             return Err(Error::local(
                 "internal",
                 tonic::Code::Internal,
-                "the watch brought a message of a kind that this program does not know",
+                "the watch sent a kind of message that this release does not know",
                 "use the SDK of the mesh's release",
             ));
         };
         match part {
             Part::Revision if revision <= self.revision => {
-                let detail = format!("the watch brought revision {revision} after {}", self.revision);
-                let hint = "report this: no watch goes back or repeats anything";
+                let detail = format!("the watch sent revision {revision} after {}", self.revision);
+                let hint = "report this as a bug: a watch never repeats or reorders revisions";
                 return Err(Error::local("internal", tonic::Code::Internal, detail, hint));
             }
             Part::Revision | Part::Progress | Part::Snapshot { last: true } => {
@@ -194,12 +193,12 @@ impl<M: WatchMethod> Watch<M> {
         Ok(Event::Message { part, message })
     }
 
-    /// The stream is over. An error where going on is of no use.
+    /// Handles the end of a stream. Returns the error if the watch cannot resume.
     fn interrupted(&mut self, why: Error) -> Result<Event<M::Response>> {
         self.elsewhere();
         let since = *self.failing.get_or_insert_with(Instant::now);
         let over = self.patience.is_some_and(|patience| since.elapsed() >= patience);
-        if over || !goes_on(&why) {
+        if over || !is_resumable(&why) {
             return Err(why);
         }
         let anew = self.token.is_empty();
@@ -207,9 +206,9 @@ impl<M: WatchMethod> Watch<M> {
     }
 }
 
-/// Whether the same watch can be had again, here or elsewhere.
-fn goes_on(why: &Error) -> bool {
-    // `future`: the node that was asked is behind the one before.
+/// Returns true if the watch can resume after this error, on this node or another.
+fn is_resumable(why: &Error) -> bool {
+    // `future` means that this node is behind the previous one.
     why.retryable() || matches!(why.code(), "future" | "not_leader" | "resource_exhausted")
 }
 

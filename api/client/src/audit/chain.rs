@@ -1,15 +1,15 @@
-//! The hash chain, link by link.
+//! Verifies the hash chain record by record.
 
 use proto::v1::AuditRecord;
 use statemachine::{Hash, Position, Unit, audit};
 
-use super::shown::{self, Shown};
+use super::shown::{self, Comparison};
 
-/// Why a record is not taken in.
+/// The reason why a record is rejected.
 pub(super) enum Fault {
-    /// The trail does not hold here; the end of "the audit trail does not hold at revision 7: …".
+    /// The chain is broken here. The text completes "the audit trail is broken at revision 7: …".
     Broken(String),
-    /// The bytes are those that were hashed, and only another release can read them.
+    /// The bytes match the hash, but only another release can decode them.
     Unreadable(String),
 }
 
@@ -19,7 +19,7 @@ impl From<String> for Fault {
     }
 }
 
-/// The chain as far as it was seen.
+/// The verified part of the chain.
 #[derive(Default)]
 pub(super) struct Chain {
     first: u64,
@@ -27,13 +27,13 @@ pub(super) struct Chain {
     last: Option<(Position, Hash)>,
 }
 
-/// What one record added.
+/// One verified record.
 pub(super) struct Link {
-    /// The chain's hash after it, hex.
+    /// The chain's hash after this record, in hex.
     pub hash: String,
     /// The decoded canonical bytes.
     pub unit: Unit,
-    /// True if a sentence for people differs from the one that this program would write.
+    /// True if the human-readable text differs from this release's wording.
     pub is_reworded: bool,
 }
 
@@ -54,26 +54,26 @@ impl Chain {
         self.last.map_or(0, |(position, _)| position.revision.0)
     }
 
-    /// Hex; 64 zeros before the first record.
+    /// Returns the latest hash in hex, or 64 zeros before the first record.
     pub(super) fn head(&self) -> String {
         self.last.map_or(Hash([0; 32]), |(_, hash)| hash).to_string()
     }
 
-    /// Checks that `record` is what follows, and takes it in.
+    /// Verifies that `record` is the next link, and appends it.
     pub(super) fn extend(&mut self, record: &AuditRecord) -> Result<Link, Fault> {
         let previous = Hash::parse(&record.previous_hash);
         let previous = previous.ok_or_else(|| "its `previousHash` is not a hash".to_owned())?;
         let hash = audit::extend(previous, &record.canonical);
         if hash.to_string() != record.hash {
-            return Err(format!("its bytes hash to {hash}, it claims {}", record.hash).into());
+            return Err(format!("its bytes hash to {hash}, but it claims {}", record.hash).into());
         }
         let unit = Unit::decode(&record.canonical).map_err(|error| Fault::Unreadable(error.to_string()))?;
         self.follows(&unit, record, previous)?;
         let is_reworded = match shown::compare(&unit, record) {
-            Shown::Same => false,
-            Shown::Reworded => true,
-            Shown::Contradicts(field) => {
-                return Err(format!("its `{field}` is not what its canonical bytes say").into());
+            Comparison::Same => false,
+            Comparison::Reworded => true,
+            Comparison::Contradicts(field) => {
+                return Err(format!("its `{field}` differs from its canonical bytes").into());
             }
         };
         if self.records == 0 {
@@ -98,7 +98,7 @@ impl Chain {
                     ));
                 }
                 if unit.parent != *position {
-                    return Err(format!("it names {} as what it follows, not {position}", unit.parent));
+                    return Err(format!("its parent is {}, not {position}", unit.parent));
                 }
                 if previous != *hash {
                     return Err(format!(
@@ -107,7 +107,7 @@ impl Chain {
                 }
             }
             None if record.revision == 1 && previous != Hash([0; 32]) => {
-                return Err("it is the first, but claims that something was before it".to_owned());
+                return Err("it is the first record, but claims a predecessor".to_owned());
             }
             None => {}
         }

@@ -1,8 +1,11 @@
-//! The trail, or a time of it, as a file that can be checked without the mesh.
+//! Exports the audit trail, or a time range of it, to a file that can be verified offline.
 //!
-//! JSON lines, each an object with one member that says what it is: `export` (once, first), `record` for every revision in
-//! order and without gaps, with its canonical bytes, `checkpoint` for every signed point among them, and `end` (once,
-//! last), so that a file that was cut off is told from a whole one.
+//! The file has JSON lines. Each is an object with one member that names its kind:
+//!
+//! - `export`: once, first.
+//! - `record`: one per revision, in order and without gaps, with its canonical bytes.
+//! - `checkpoint`: one per signed checkpoint in the range.
+//! - `end`: once, last, so that a truncated file is detected.
 
 use std::io::{self, BufRead, Read as _};
 
@@ -15,7 +18,7 @@ use statemachine::codec::Format;
 use super::{PAGE, Report, Signers, Verification, broken, chain::Chain, checkpoints, faulty};
 use crate::{Client, Error, Result};
 
-/// A line is never longer: a revision is 1 MiB at most, and its JSON a small multiple of that.
+/// Maximum length of a line. A revision is at most 1 MiB, and its JSON a small multiple of that.
 const LINE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 pub(super) const RECORD: &str = r#"{"record":"#;
@@ -39,18 +42,18 @@ pub(super) enum Frame {
     },
 }
 
-/// Which part of the trail is exported; all that is kept where nothing is said.
+/// The part of the trail to export. The default is all retained records.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Range {
-    /// Only what was proposed at or after this time, by the mesh's clock.
+    /// Only records proposed at or after this time, by the mesh's clock.
     pub from: Option<Timestamp>,
-    /// Only what was proposed before this time.
+    /// Only records proposed before this time.
     pub to: Option<Timestamp>,
-    /// Only revisions above this.
+    /// Only revisions after this one.
     pub after_revision: u64,
 }
 
-/// An export that is under way. What it gives is checked as a chain on the way.
+/// A running export. It verifies the hash chain as it goes.
 pub struct Export {
     client: Client,
     range: Range,
@@ -70,14 +73,14 @@ enum Next {
 }
 
 impl Export {
-    /// Begins one.
+    /// Starts an export.
     ///
     /// # Errors
-    /// What the calls answer.
+    /// The error of a call.
     pub async fn begin(client: &Client, range: Range) -> Result<Self> {
         Ok(Self {
             mesh: client.get_status(Default::default()).await?.message.mesh,
-            // Before the records, so that they contain every checkpoint that is listed.
+            // List the checkpoints first, so that the records include all of them.
             checkpoints: checkpoints(client).await?,
             client: client.clone(),
             range,
@@ -88,26 +91,26 @@ impl Export {
         })
     }
 
-    /// The revision that was given last, and the last one that will be as far as is known.
+    /// Returns the last exported revision and the expected final one.
     pub fn progress(&self) -> (u64, u64) {
         (self.chain.last_revision(), self.upto)
     }
 
-    /// How many records were given.
+    /// Returns the number of records exported so far.
     pub fn records(&self) -> u64 {
         self.chain.len()
     }
 
-    /// The first and the last revision that was given; 0 where there was none.
+    /// Returns the first and the last exported revision, or zeros if there is none.
     pub fn revisions(&self) -> (u64, u64) {
         (self.chain.first_revision(), self.chain.last_revision())
     }
 
-    /// The next whole lines of the file; none behind the last.
+    /// Returns the next complete lines of the file, or `None` at the end.
     ///
     /// # Errors
-    /// `not_found` where the range has no record, `compacted` where it reaches back further than the trail, `audit_broken`
-    /// where what the node shows is no chain, and what the calls answer.
+    /// `not_found` if the range has no record. `compacted` if it starts before the retained trail. `audit_broken` if
+    /// the node's records do not form a chain. Otherwise the error of a call.
     pub async fn next(&mut self) -> Result<Option<String>> {
         match self.next {
             Next::Head => {
@@ -148,7 +151,7 @@ impl Export {
         } else if page.items.is_empty() {
             return Err(broken(
                 self.chain.last_revision(),
-                "the listing goes on but shows no records",
+                "the listing has a next page, but returned no records",
             ));
         }
         Ok(lines)
@@ -166,7 +169,7 @@ impl Export {
         let (first, last) = self.revisions();
         let mut lines = String::new();
         for checkpoint in &self.checkpoints {
-            // The one before the first record vouches for where the chain begins.
+            // A checkpoint directly before the first record anchors the chain.
             if (first.saturating_sub(1)..=last).contains(&checkpoint.revision) {
                 line(CHECKPOINT, checkpoint, &mut lines)?;
             }
@@ -182,10 +185,10 @@ impl Export {
     }
 }
 
-/// Checks an export as [`super::verify`] checks a mesh. The file is read twice: `open` begins it anew.
+/// Verifies an export as [`super::verify`] verifies a mesh. The file is read twice, so `open` must reopen it.
 ///
 /// # Errors
-/// `audit_broken`; `invalid_argument` where the file cannot be read or is none of these, or the CA is unusable.
+/// `audit_broken`; `invalid_argument` if the file is unreadable or not an export, or if the CA is unusable.
 pub fn verify_export<R: BufRead>(
     open: impl Fn() -> io::Result<R>,
     ca: Option<&[u8]>,
@@ -195,7 +198,7 @@ pub fn verify_export<R: BufRead>(
     let (mut mesh, mut listed, mut end) = (None, Vec::new(), None);
     each_line(&open, |line| {
         if end.is_some() {
-            return Err(none_of_these("it goes on behind its end"));
+            return Err(not_an_export("it has lines after its end marker"));
         }
         match line {
             Line::Frame(Frame::Export { format, mesh: found }) if mesh.is_none() => {
@@ -203,17 +206,17 @@ pub fn verify_export<R: BufRead>(
                 known.map_err(|error| Error::invalid(error.to_string(), "verify with the `mesh` of that release"))?;
                 mesh = Some(found);
             }
-            Line::Frame(Frame::Export { .. }) => return Err(none_of_these("it begins twice")),
+            Line::Frame(Frame::Export { .. }) => return Err(not_an_export("it has two headers")),
             Line::Frame(found) => end = Some(found),
             Line::Checkpoint(text) => listed.push(read(text)?),
             Line::Record(_) => {}
         }
         if mesh.is_none() {
-            return Err(none_of_these("it does not begin as one"));
+            return Err(not_an_export("it has no header"));
         }
         Ok(())
     })?;
-    let mesh = mesh.ok_or_else(|| none_of_these("it is empty"))?;
+    let mesh = mesh.ok_or_else(|| not_an_export("it is empty"))?;
     let Some(Frame::End {
         records,
         first_revision,
@@ -221,7 +224,7 @@ pub fn verify_export<R: BufRead>(
         head,
     }) = end
     else {
-        return Err(broken(0, "the file has no end: it was cut off"));
+        return Err(broken(0, "the file has no end marker: it was cut off"));
     };
     let signers = ca.map(|ca| Signers::new(ca, &mesh)).transpose()?;
     let mut verification = Verification::new(mesh, signers, listed, exported)?;
@@ -236,7 +239,7 @@ pub fn verify_export<R: BufRead>(
     let report = verification.finish_file(last_revision)?;
     let found = (report.records, report.first_revision, report.head.as_str());
     if found != (records, first_revision, head.as_str()) {
-        return Err(broken(last_revision, "the file holds something else than its end says"));
+        return Err(broken(last_revision, "the file's records do not match its end marker"));
     }
     Ok(report)
 }
@@ -249,7 +252,7 @@ enum Line<'a> {
 }
 
 fn each_line<R: BufRead>(open: impl Fn() -> io::Result<R>, mut take: impl FnMut(Line<'_>) -> Result<()>) -> Result<()> {
-    let unreadable = |error: io::Error| none_of_these(&format!("it cannot be read: {error}"));
+    let unreadable = |error: io::Error| not_an_export(&format!("it cannot be read: {error}"));
     let mut file = open().map_err(unreadable)?;
     let mut text = String::new();
     loop {
@@ -276,14 +279,14 @@ fn each_line<R: BufRead>(open: impl Fn() -> io::Result<R>, mut take: impl FnMut(
             (None, Some(checkpoint)) => Line::Checkpoint(checkpoint),
             (None, None) => {
                 let frame = serde_json::from_str(whole);
-                Line::Frame(frame.map_err(|error| none_of_these(&error.to_string()))?)
+                Line::Frame(frame.map_err(|error| not_an_export(&error.to_string()))?)
             }
         })?;
     }
 }
 
 fn read<M: prost::Message + prost::Name + Default>(text: &str) -> Result<M> {
-    proto::json::from_slice(text.as_bytes()).map_err(|error| none_of_these(&error.to_string()))
+    proto::json::from_slice(text.as_bytes()).map_err(|error| not_an_export(&error.to_string()))
 }
 
 pub(super) fn line<M: prost::Message + prost::Name>(head: &str, message: &M, lines: &mut String) -> Result<()> {
@@ -342,14 +345,14 @@ fn unwritable(why: &str) -> Error {
     Error::local(
         "internal",
         tonic::Code::Internal,
-        format!("a line cannot be written: {why}"),
+        format!("cannot write a line: {why}"),
         "",
     )
 }
 
-fn none_of_these(why: &str) -> Error {
+fn not_an_export(why: &str) -> Error {
     Error::invalid(
-        format!("the file is no export of an audit trail: {why}"),
-        "give a file that `mesh audit export` wrote; one of a newer release takes the `mesh` of that release",
+        format!("the file is not an audit trail export: {why}"),
+        "give a file that `mesh audit export` wrote; an export from a newer release needs the `mesh` of that release",
     )
 }

@@ -1,8 +1,8 @@
-//! Compares what a node or an archive shows of a revision with what was hashed: the readable form is made anew from the
+//! Checks a record's readable form, from a node or an archive, against its hashed bytes. The form is rebuilt from the
 //! canonical bytes, and no field may contradict it.
 //!
-//! Only data and stable codes count. Sentences for people, and what a program derives from a record besides, are those
-//! of the release that showed them; an archive does not have the fields that the contract got since either.
+//! Only data and stable codes are compared. Human-readable text and derived values depend on the release that wrote
+//! them. An archive also lacks fields that were added to the contract later.
 
 use prost_reflect::{DynamicMessage, FieldDescriptor, ReflectMessage as _, Value};
 use proto::v1::{
@@ -17,8 +17,8 @@ use statemachine::{
     record::{Config, definition},
 };
 
-/// The highest field number that each message had in its first release. An archive may lack what has a higher one, and
-/// messages that are not listed.
+/// The highest field number of each message in its first release. An archive may lack higher fields and unlisted
+/// messages.
 const FIRST_RELEASE: &[(&str, u32)] = &[
     ("meshkit.v1.AuditRecord.Change", 4),
     ("meshkit.v1.AuditRecord.Record", 7),
@@ -56,20 +56,20 @@ const ALWAYS_SHOWN: &[&str] = &[
     "meshkit.v1.Peer.service",
 ];
 
-/// How a readable form stands to what was hashed.
-pub(super) enum Shown {
-    /// It says the same.
+/// The result of comparing a readable form with the hashed bytes.
+pub(super) enum Comparison {
+    /// They match.
     Same,
-    /// It says the same, in another sentence than this program would write.
+    /// The data matches, but the text differs from this release's wording.
     Reworded,
-    /// It contradicts in this field.
+    /// They differ in this field.
     Contradicts(String),
 }
 
-/// Compares a readable form with what `unit` says.
-pub(super) fn compare(unit: &Unit, shown: &v1::AuditRecord) -> Shown {
-    let said = api_records::of_unit_to_verify(unit);
-    // Without `..`: a field that the contract gets has to be thought of here, and an archive may lack it.
+/// Compares a readable form with `unit`.
+pub(super) fn compare(unit: &Unit, shown: &v1::AuditRecord) -> Comparison {
+    let hashed = api_records::of_unit_to_verify(unit);
+    // No `..`, so that a new field in the contract must be handled here. An archive may lack it.
     let v1::AuditRecord {
         revision,
         timeline,
@@ -95,55 +95,55 @@ pub(super) fn compare(unit: &Unit, shown: &v1::AuditRecord) -> Shown {
         requester,
     } = shown;
     let fields = [
-        ("revision", *revision == said.revision),
-        ("timeline", *timeline == said.timeline),
-        ("actor", *actor == said.actor),
-        ("action", *action == said.action),
-        ("target", *target == said.target),
-        ("outcome", *outcome == said.outcome),
-        ("code", *code == said.code),
-        ("reason", *reason == said.reason),
-        ("ticket", *ticket == said.ticket),
-        ("requestId", *request_id == said.request_id),
-        ("transport", *transport == said.transport),
-        ("node", *node == said.node),
-        ("receivedAt", *received_at == said.received_at),
-        ("proposedAt", *proposed_at == said.proposed_at),
-        ("meshTimeMs", *mesh_time_ms == said.mesh_time_ms),
-        ("approval", *approval == said.approval),
-        ("requester", *requester == said.requester),
+        ("revision", *revision == hashed.revision),
+        ("timeline", *timeline == hashed.timeline),
+        ("actor", *actor == hashed.actor),
+        ("action", *action == hashed.action),
+        ("target", *target == hashed.target),
+        ("outcome", *outcome == hashed.outcome),
+        ("code", *code == hashed.code),
+        ("reason", *reason == hashed.reason),
+        ("ticket", *ticket == hashed.ticket),
+        ("requestId", *request_id == hashed.request_id),
+        ("transport", *transport == hashed.transport),
+        ("node", *node == hashed.node),
+        ("receivedAt", *received_at == hashed.received_at),
+        ("proposedAt", *proposed_at == hashed.proposed_at),
+        ("meshTimeMs", *mesh_time_ms == hashed.mesh_time_ms),
+        ("approval", *approval == hashed.approval),
+        ("requester", *requester == hashed.requester),
     ];
     let differs = fields
         .iter()
         .find(|(_, same)| !same)
         .map(|(field, _)| (*field).to_owned());
-    match differs.or_else(|| in_changes(&said.changes, changes)) {
-        Some(field) => Shown::Contradicts(field),
-        None if *detail == said.detail => Shown::Same,
-        None => Shown::Reworded,
+    match differs.or_else(|| in_changes(&hashed.changes, changes)) {
+        Some(field) => Comparison::Contradicts(field),
+        None if *detail == hashed.detail => Comparison::Same,
+        None => Comparison::Reworded,
     }
 }
 
-/// The first contradiction in the records that were changed.
-fn in_changes(said: &[Change], shown: &[Change]) -> Option<String> {
-    if said.len() != shown.len() {
+/// Returns the first contradiction in the changed records.
+fn in_changes(hashed: &[Change], shown: &[Change]) -> Option<String> {
+    if hashed.len() != shown.len() {
         return Some("changes".to_owned());
     }
-    let mut pairs = said.iter().zip(shown).enumerate();
-    pairs.find_map(|(at, (said, shown))| {
-        if said == shown {
+    let mut pairs = hashed.iter().zip(shown).enumerate();
+    pairs.find_map(|(at, (hashed, shown))| {
+        if hashed == shown {
             return None;
         }
         let reflected = |change: &Change| proto::json::dynamic(&data_of(change)).ok();
-        let field = match (reflected(said), reflected(shown)) {
-            (Some(said), Some(shown)) => contradiction(&said, &shown, &is_later)?,
+        let field = match (reflected(hashed), reflected(shown)) {
+            (Some(hashed), Some(shown)) => contradiction(&hashed, &shown, &is_later)?,
             _ => String::new(),
         };
         Some(format!("changes[{at}].{field}"))
     })
 }
 
-/// A change without what a program adds to the records.
+/// Returns a change without derived values and human-readable text.
 fn data_of(change: &Change) -> Change {
     let mut change = change.clone();
     for record in [&mut change.before, &mut change.after] {
@@ -174,7 +174,8 @@ fn clear_sentences(guardrail: &mut v1::Guardrail) {
     guardrail.hint.clear();
 }
 
-/// The settings that were set, under the names that they are stored under. Defaults, ranges and descriptions are a program's.
+/// Returns the explicitly set settings under their stored names. Defaults, ranges and descriptions depend on the
+/// release.
 fn stored(items: &[v1::Setting]) -> Vec<v1::Setting> {
     let set = items.iter().filter(|item| item.source() == Source::Set);
     let mut stored: Vec<v1::Setting> = set
@@ -200,32 +201,32 @@ fn stored(items: &[v1::Setting]) -> Vec<v1::Setting> {
     stored
 }
 
-/// The first field in which `shown` contradicts `said`. It may lack what came later.
+/// Returns the first field in which `shown` contradicts `hashed`. Fields that were added later may be missing.
 fn contradiction(
-    said: &DynamicMessage,
+    hashed: &DynamicMessage,
     shown: &DynamicMessage,
     is_later: &dyn Fn(&FieldDescriptor) -> bool,
 ) -> Option<String> {
-    said.descriptor().fields().find_map(|field| {
+    hashed.descriptor().fields().find_map(|field| {
         let name = field.json_name();
-        let (is_said, is_shown) = (said.has_field(&field), shown.has_field(&field));
-        let (says, shows) = (said.get_field(&field), shown.get_field(&field));
-        if (is_said, &says) == (is_shown, &shows) || !is_shown && is_later(&field) {
+        let (is_hashed, is_shown) = (hashed.has_field(&field), shown.has_field(&field));
+        let (expected, actual) = (hashed.get_field(&field), shown.get_field(&field));
+        if (is_hashed, &expected) == (is_shown, &actual) || !is_shown && is_later(&field) {
             return None;
         }
-        match (&*says, &*shows) {
-            (Value::Message(says), Value::Message(shows)) if is_said && is_shown => {
-                contradiction(says, shows, is_later).map(|inner| format!("{name}.{inner}"))
+        match (&*expected, &*actual) {
+            (Value::Message(expected), Value::Message(actual)) if is_hashed && is_shown => {
+                contradiction(expected, actual, is_later).map(|inner| format!("{name}.{inner}"))
             }
-            // Such as a record of a kind that the contract had no message for.
-            (Value::Message(says), _) if is_said && has_only(says, is_later) => None,
-            (Value::List(says), Value::List(shows)) if says.len() == shows.len() => {
-                let mut pairs = says.iter().zip(shows).enumerate();
+            // For example, a record of a kind for which the contract had no message yet.
+            (Value::Message(expected), _) if is_hashed && has_only(expected, is_later) => None,
+            (Value::List(expected), Value::List(actual)) if expected.len() == actual.len() => {
+                let mut pairs = expected.iter().zip(actual).enumerate();
                 pairs.find_map(|(at, pair)| match pair {
-                    (Value::Message(says), Value::Message(shows)) => {
-                        contradiction(says, shows, is_later).map(|inner| format!("{name}[{at}].{inner}"))
+                    (Value::Message(expected), Value::Message(actual)) => {
+                        contradiction(expected, actual, is_later).map(|inner| format!("{name}[{at}].{inner}"))
                     }
-                    (says, shows) => (says != shows).then(|| format!("{name}[{at}]")),
+                    (expected, actual) => (expected != actual).then(|| format!("{name}[{at}]")),
                 })
             }
             _ => Some(name.to_owned()),
@@ -272,25 +273,25 @@ mod tests {
         proto::json::dynamic(&change).unwrap_or_else(|error| panic!("{error}"))
     }
 
-    /// As if `Peer.status_reason` had come with this release, and the archive with the one before.
+    /// Simulates an archive from a release before `Peer.status_reason` was added.
     #[test]
     fn archive_may_lack_later_fields_and_no_others() {
         let later = |field: &FieldDescriptor| field.full_name() == "meshkit.v1.Peer.status_reason";
-        let said = peer("kernel", "op-1");
-        assert_eq!(contradiction(&said, &said, &later), None);
-        assert_eq!(contradiction(&said, &peer("", "op-1"), &later), None);
-        let contradicts = |shown| contradiction(&said, &shown, &later);
+        let hashed = peer("kernel", "op-1");
+        assert_eq!(contradiction(&hashed, &hashed, &later), None);
+        assert_eq!(contradiction(&hashed, &peer("", "op-1"), &later), None);
+        let contradicts = |shown| contradiction(&hashed, &shown, &later);
         assert_eq!(
             contradicts(peer("fan", "op-1")).as_deref(),
             Some("after.peer.statusReason")
         );
         assert_eq!(contradicts(peer("", "")).as_deref(), Some("after.peer.operation"));
-        let mut without = said.clone();
+        let mut without = hashed.clone();
         without.clear_field_by_name("after");
         assert_eq!(contradicts(without.clone()).as_deref(), Some("after"));
-        // A kind of record that the contract got a message for.
+        // A kind of record that was added to the contract later.
         let kind = |field: &FieldDescriptor| field.full_name() == "meshkit.v1.AuditRecord.Record.peer";
-        assert_eq!(contradiction(&said, &without, &kind), None);
+        assert_eq!(contradiction(&hashed, &without, &kind), None);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Who may sign a checkpoint, and whether they did.
+//! Verifies the signer and signature of a checkpoint.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 
 use crate::{Error, Result, tls};
 
-/// The nodes of one mesh, as its CA vouches for them.
+/// The valid signers of one mesh: the nodes whose certificates chain to its CA.
 pub struct Signers {
     mesh: MeshId,
     verifier: Arc<dyn ClientCertVerifier>,
@@ -21,7 +21,7 @@ impl Signers {
     /// Trusts node certificates of `mesh` that chain to `ca` (PEM, one or more).
     ///
     /// # Errors
-    /// `invalid_argument` where the PEM holds no usable certificate or the mesh id is malformed.
+    /// `invalid_argument` if the PEM holds no usable certificate or the mesh id is malformed.
     pub fn new(ca: &[u8], mesh: &str) -> Result<Self> {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let verifier =
@@ -38,8 +38,8 @@ impl Signers {
         Ok(Self { mesh, verifier })
     }
 
-    /// Checks signer and signature of `checkpoint`. `wall_ms` is about when it was signed; a certificate that has
-    /// expired since does not undo what it signed. The error says what is wrong, as the end of "the checkpoint …".
+    /// Verifies the signer and signature of `checkpoint`. `wall_ms` is the approximate signing time, so that a
+    /// certificate that expired later stays valid for it. The error completes the sentence "the checkpoint …".
     pub fn check(&self, checkpoint: &AuditCheckpoint, wall_ms: Option<u64>) -> std::result::Result<(), String> {
         self.signing_cluster(checkpoint, wall_ms).map(drop)
     }
@@ -53,7 +53,7 @@ impl Signers {
         let (_, certificate) = X509Certificate::from_der(&checkpoint.certificate)
             .map_err(|_| "carries a certificate that does not decode".to_owned())?;
         let cluster = self.cluster_of_node(&certificate, &checkpoint.node)?;
-        let at = moment(&certificate, wall_ms);
+        let at = validation_time(&certificate, wall_ms);
         self.verifier
             .verify_client_cert(&CertificateDer::from(checkpoint.certificate.as_slice()), &[], at)
             .map_err(|error| format!("is signed with a certificate that the CA does not vouch for: {error}"))?;
@@ -63,7 +63,7 @@ impl Signers {
         UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, key)
             .verify(&message, &checkpoint.signature)
             .map(|()| cluster)
-            .map_err(|_| "has a signature that does not fit".to_owned())
+            .map_err(|_| "has an invalid signature".to_owned())
     }
 
     /// Returns the cluster in the certificate. Fails unless it is the certificate of `node` in this mesh.
@@ -91,9 +91,10 @@ impl Signers {
     }
 }
 
-/// The moment at which the certificate is judged: that of signing, as far as it is known, moved into its validity at
-/// the beginning (a quiet mesh signs old revisions with new certificates) and, where it is not known, at the end.
-fn moment(certificate: &X509Certificate<'_>, wall_ms: Option<u64>) -> UnixTime {
+/// Returns the time at which to validate the certificate: the signing time, or now if that is unknown. It is raised to
+/// the start of validity, because a quiet mesh signs old revisions with new certificates. An unknown time is also
+/// capped at the end of validity.
+fn validation_time(certificate: &X509Certificate<'_>, wall_ms: Option<u64>) -> UnixTime {
     let seconds = |time: i64| u64::try_from(time).unwrap_or(0);
     let from = seconds(certificate.validity().not_before.timestamp());
     let until = seconds(certificate.validity().not_after.timestamp());

@@ -1,4 +1,4 @@
-//! A trail made with the real chain functions and a real CA, then bent in every way that must be found.
+//! Builds a trail with the real chain functions and a real CA, then tampers with it in every way that must be detected.
 
 use aws_lc_rs::{
     rand::SystemRandom,
@@ -130,7 +130,7 @@ fn verify(
 
 fn broken(result: Result<Report>, at: u64, what: &str) {
     match result {
-        Ok(report) => panic!("found whole: {report:?}"),
+        Ok(report) => panic!("verification passed: {report:?}"),
         Err(error) => {
             assert_eq!((error.code(), error.exit_code()), ("audit_broken", 1));
             let text = error.detail();
@@ -143,7 +143,7 @@ fn broken(result: Result<Report>, at: u64, what: &str) {
 }
 
 #[test]
-fn a_whole_trail_holds_with_its_checkpoints() {
+fn intact_trail_verifies_with_its_checkpoints() {
     let ca = Authority::new();
     let records = trail(10);
     let report = ok(verify(
@@ -165,11 +165,11 @@ fn a_whole_trail_holds_with_its_checkpoints() {
 }
 
 #[test]
-fn what_was_altered_left_out_or_moved_is_found() {
+fn altered_omitted_or_moved_records_are_detected() {
     let ca = Authority::new();
     let mut records = trail(5);
     records[2].actor = "mallory".into();
-    broken(verify(&ca, &records, vec![], &[]), 3, "`actor` is not what");
+    broken(verify(&ca, &records, vec![], &[]), 3, "`actor` differs from");
 
     let mut records = trail(5);
     let end = records[2].canonical.len() - 1;
@@ -204,7 +204,7 @@ fn a_rewritten_or_cut_trail_fails_against_a_checkpoint() {
     broken(
         verify(&ca, &records, vec![], &[false_hash]),
         8,
-        "the exported checkpoint says",
+        "the exported checkpoint has hash",
     );
 }
 
@@ -230,7 +230,7 @@ fn only_nodes_of_this_mesh_sign() {
     broken(
         verify(&ca, &records, vec![forged], &[]),
         2,
-        "signature that does not fit",
+        "invalid signature",
     );
 }
 

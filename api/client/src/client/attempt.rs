@@ -22,20 +22,20 @@ use crate::{
     tls::validity,
 };
 
-/// Responses larger than this are refused: 1,000 records of the largest size stay far below.
+/// Maximum size of a response. A page of 1,000 records of the largest size stays far below it.
 const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// How long nothing may come over UDP, pings unanswered, before it counts as blocked.
+/// UDP counts as blocked if nothing arrives for this long, not even a response to a ping.
 const SILENCE: Duration = Duration::from_millis(1_500);
 
 /// Precedes the name of a TLS alert in the errors of both transports.
 pub(super) const FATAL_ALERT: &str = "fatal alert: ";
 
-/// How a request failed.
+/// The failure of one request.
 pub(super) enum Failed {
     /// Nothing was sent.
     NotConnected(ConnectError),
-    /// The server answered, or the connection broke (`broke`) before it did.
+    /// The server returned an error, or the connection `broke` before the response.
     Refused { error: Error, broke: bool },
 }
 
@@ -65,7 +65,7 @@ pub(super) async fn send(
         .map_err(Failed::NotConnected)?;
     let mut request = prepare(shared, rpc, request, options, connection.downgrade, deadline)?;
     let version = ask_for_routing(shared, endpoint, rpc, &mut request);
-    let begun = Begun::now(&connection);
+    let begun = SendMark::now(&connection);
     let mut grpc =
         Grpc::with_origin(connection.clone(), connection.origin.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
     let unary = async {
@@ -97,7 +97,7 @@ pub(super) async fn send(
     Err(failed(shared, endpoint, &connection, &status).await)
 }
 
-/// Begins a stream at `endpoint`, within `deadline`. The stream itself has none.
+/// Opens a stream at `endpoint` by `deadline`. The stream itself has no deadline.
 pub(super) async fn open(
     shared: &Shared,
     endpoint: &Endpoint,
@@ -115,7 +115,7 @@ pub(super) async fn open(
     let mut request = prepare(shared, rpc, request, options, connection.downgrade, deadline)?;
     let version = ask_for_routing(shared, endpoint, rpc, &mut request);
     request.metadata_mut().remove("grpc-timeout");
-    let began = Begun::now(&connection);
+    let began = SendMark::now(&connection);
     let mut grpc =
         Grpc::with_origin(connection.clone(), connection.origin.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
     let begun = async {
@@ -180,13 +180,13 @@ fn meta(shared: &Shared, metadata: &MetadataMap, endpoint: &Endpoint, connection
     }
 }
 
-/// How things stood when a request was sent.
-struct Begun {
+/// The time and the UDP receive count at which a request was sent.
+struct SendMark {
     at: Instant,
     heard: Option<u64>,
 }
 
-impl Begun {
+impl SendMark {
     fn now(connection: &Connection) -> Self {
         Self {
             at: Instant::now(),
@@ -194,25 +194,25 @@ impl Begun {
         }
     }
 
-    /// Whether UDP has brought nothing since, for longer than pings go unanswered on a way that is open.
+    /// Returns true if no UDP datagram has arrived since the request, and pings should have been answered by now.
     fn nothing_since(&self, connection: &Connection) -> bool {
         self.heard.is_some() && self.heard == connection.heard() && self.at.elapsed() >= SILENCE
     }
 }
 
-/// No answer by the deadline.
-fn silent(shared: &Shared, endpoint: &Endpoint, connection: &Connection, begun: &Begun) -> Failed {
-    // It may be frozen rather than slow: the next call gets a fresh connection.
+/// Handles a request that got no response by its deadline.
+fn silent(shared: &Shared, endpoint: &Endpoint, connection: &Connection, begun: &SendMark) -> Failed {
+    // The node may be frozen rather than slow, so the next call gets a new connection.
     if begun.nothing_since(connection) {
         shared.pool.lost(endpoint);
     } else {
         shared.pool.forget(endpoint);
     }
-    let error = Error::deadline(format!("{endpoint} did not answer in time"), "");
+    let error = Error::deadline(format!("{endpoint} did not respond in time"), "");
     Failed::Refused { error, broke: true }
 }
 
-/// What a status is that came instead of an answer.
+/// Classifies an error status as a rejection, a broken connection, or an unsent request.
 async fn failed(shared: &Shared, endpoint: &Endpoint, connection: &Connection, status: &tonic::Status) -> Failed {
     let error = Error::from_status(status);
     learn_routing(shared, endpoint, status.metadata(), error.is_from_other_mesh());
@@ -238,7 +238,7 @@ async fn failed(shared: &Shared, endpoint: &Endpoint, connection: &Connection, s
         let is_h3 = connection.transport() == "h3";
         return Failed::NotConnected(ConnectError {
             stage: if is_h3 { Stage::Http3 } else { Stage::Http },
-            detail: ended.unwrap_or_else(|| "the node takes no more requests on this connection".to_owned()),
+            detail: ended.unwrap_or_else(|| "the node accepts no more requests on this connection".to_owned()),
         });
     }
     let why = ended.unwrap_or_else(|| error.detail().to_owned());
@@ -279,7 +279,7 @@ fn prepare(
     }
     if !options.idempotency_key.is_empty() {
         let key = options.idempotency_key.parse().map_err(|_| Failed::Refused {
-            error: Error::invalid("the idempotency key holds what no header can", "use printable ASCII"),
+            error: Error::invalid("the idempotency key is not a valid header value", "use printable ASCII"),
             broke: false,
         })?;
         metadata.insert("idempotency-key", key);
@@ -287,7 +287,8 @@ fn prepare(
     Ok(request)
 }
 
-/// A connection that ended before the answer. A TLS alert means that the server did not take the caller's certificate.
+/// Returns the error for a connection that ended before the response. A TLS alert means that the server rejected the
+/// client certificate.
 fn broken(endpoint: &Endpoint, why: &str, status: Code) -> Error {
     if why.contains(FATAL_ALERT) {
         return Error::local(
@@ -305,7 +306,7 @@ fn broken(endpoint: &Endpoint, why: &str, status: Code) -> Error {
     let error = Error::local(
         "unavailable",
         status,
-        format!("{endpoint} broke off before it answered: {why}"),
+        format!("the connection to {endpoint} broke before the response: {why}"),
         "",
     );
     error.into_retryable()

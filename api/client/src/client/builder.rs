@@ -15,7 +15,7 @@ use crate::{
     tls::Pem,
 };
 
-/// Makes a [`Client`] where a [`Context`] is not enough.
+/// Builds a [`Client`] with options that a [`Context`] does not have.
 pub struct Builder {
     endpoints: Vec<Endpoint>,
     connector: Arc<dyn Connect>,
@@ -33,7 +33,7 @@ pub struct Builder {
 }
 
 impl Client {
-    /// Starts from endpoints and a connector of one's own.
+    /// Returns a builder with these endpoints and a custom connector.
     pub fn builder(endpoints: Vec<Endpoint>, connector: Arc<dyn Connect>) -> Builder {
         Builder {
             endpoints,
@@ -54,10 +54,10 @@ impl Client {
 }
 
 impl Builder {
-    /// Endpoints, TLS, credential and limits of `context`.
+    /// Returns a builder with the endpoints, TLS settings, credential and limits of `context`.
     ///
     /// # Errors
-    /// `invalid_argument` where the context names no endpoint, or its files cannot be read or used.
+    /// `invalid_argument` if the context names no endpoint, or its files cannot be read or used.
     pub fn from_context(context: &Context) -> Result<Self> {
         let endpoints = context.require_endpoints()?;
         let ca = context.read_ca()?;
@@ -93,59 +93,59 @@ impl Builder {
         Ok(builder)
     }
 
-    /// Which protocol to speak; the best that both sides can otherwise.
+    /// Sets the protocol. The default is the best one that both sides support.
     ///
-    /// With [`Transport::Auto`], HTTP/3 and HTTP/2 are raced when a node is first spoken to; where nothing comes back over
-    /// UDP, that costs 240 ms once, and HTTP/2 is spoken for three minutes before HTTP/3 is tried again, beside the calls.
+    /// With [`Transport::Auto`], the first connection to a node races HTTP/3 against HTTP/2. Blocked UDP costs 240 ms
+    /// once. The client then uses HTTP/2 for three minutes before it retries HTTP/3 in the background.
     #[must_use]
     pub fn transport(mut self, transport: Transport) -> Self {
         self.transport = transport;
         self
     }
 
-    /// Sends `token` as the bearer of every call.
+    /// Sends `token` as the bearer token of every call.
     #[must_use]
     pub fn token(mut self, token: SecretString) -> Self {
         self.credential = Credential::Token(token);
         self
     }
 
-    /// The limit of a call that states none; 10 s otherwise.
+    /// Sets the default timeout of a call; 10 s by default.
     #[must_use]
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
     }
 
-    /// How long one attempt to connect may take; 2 s otherwise.
+    /// Sets the timeout of one connection attempt; 2 s by default.
     #[must_use]
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.connect_timeout = timeout;
         self
     }
 
-    /// How long one request may stay unanswered before another node is asked; 4 s otherwise.
+    /// Sets the time after which an unanswered request is retried on another node; 4 s by default.
     #[must_use]
     pub fn attempt_timeout(mut self, timeout: Duration) -> Self {
         self.attempt_timeout = timeout;
         self
     }
 
-    /// How fresh reads must be that do not say; the server's default (linearizable) otherwise.
+    /// Sets the default read consistency. Without it, the server's default applies: linearizable.
     #[must_use]
     pub fn consistency(mut self, consistency: Consistency) -> Self {
         self.consistency = consistency;
         self
     }
 
-    /// Randomness and wall time; the operating system's otherwise.
+    /// Sets the source of randomness and wall time; the operating system by default.
     #[must_use]
     pub fn entropy(mut self, entropy: Arc<dyn Entropy>) -> Self {
         self.entropy = entropy;
         self
     }
 
-    /// The program's name and version, for the server's logs.
+    /// Sets the program's name and version, for the server's logs.
     #[must_use]
     pub fn user_agent(mut self, user_agent: &str) -> Self {
         user_agent.clone_into(&mut self.user_agent);
@@ -168,10 +168,10 @@ impl Builder {
         self
     }
 
-    /// The client. Connects when first used.
+    /// Builds the client. It connects on first use.
     ///
     /// # Errors
-    /// `invalid_argument` where there is no endpoint, or the token cannot be read or sent.
+    /// `invalid_argument` if there is no endpoint, or the token cannot be read or sent.
     pub fn build(self) -> Result<Client> {
         if self.endpoints.is_empty() {
             return Err(crate::context::no_endpoints());

@@ -18,51 +18,50 @@ use crate::{
     rng,
 };
 
-/// How often an attempt is given twice the time of the one before.
-const LATE_MAX: u32 = 8;
+/// Maximum number of timeout doublings.
+const DOUBLINGS_MAX: u32 = 8;
 /// The time limit of one attempt at an emergency promotion, which waits for the old lease to end.
 const TAKEOVER_ATTEMPT: Duration = Duration::from_secs(15);
-/// Requests of one call at most, whatever the deadline.
+/// Maximum number of attempts per call, regardless of the deadline.
 const ATTEMPTS_MAX: u32 = 1_000;
 
 pub(super) struct Call<'a> {
     shared: &'a Shared,
     rpc: Rpc,
     request: Box<dyn Keyed>,
-    /// The request, written.
+    /// The encoded request.
     bytes: Bytes,
     options: CallOptions,
-    /// The idempotency key; empty for reads, and for changes that the mesh keeps no key of.
+    /// The idempotency key. Empty for reads, and for changes that have none.
     key: String,
     timeout: Duration,
     deadline: Instant,
     target: Target<'a>,
     attempts: u32,
-    /// How many of them were not answered in time.
-    late: u32,
-    /// The last answer that was not final.
+    /// The number of attempts that timed out.
+    timeouts: u32,
+    /// The last retryable error.
     last: Option<Error>,
     /// True once a mutation was sent and its outcome is not known.
     unknown: bool,
-    /// True where the last failure itself leaves the outcome open, rather than one before it.
+    /// True if the last failure itself, and not an earlier one, leaves the outcome unknown.
     last_open: bool,
     reloaded: bool,
     /// True if the caller chose the key, and so can send the change again under it.
     key_given: bool,
-    /// True where the key is a ULID that this call made.
+    /// True if the key is a ULID that this call generated.
     minted: bool,
-    /// True for a mutation that is meant: one that nothing may come of twice. A dry run changes nothing, however often
-    /// it is asked.
+    /// True for a mutation that is not a dry run and must be applied at most once.
     changes: bool,
 }
 
 impl<'a> Call<'a> {
-    /// Stamps the idempotency key: the caller's, or a fresh ULID. A mutation is `meant` unless it is a dry run.
+    /// Sets the idempotency key: the caller's, or a fresh ULID. `is_real` is false for a dry run.
     pub(super) async fn new(
         shared: &'a Arc<Shared>,
         rpc: Rpc,
         mut request: Box<dyn Keyed>,
-        meant: bool,
+        is_real: bool,
         options: CallOptions,
     ) -> Result<Self> {
         let mut timeout = options.timeout.unwrap_or(shared.timeout);
@@ -89,7 +88,7 @@ impl<'a> Call<'a> {
         Ok(Self {
             shared,
             rpc,
-            changes: rpc.mutation && meant,
+            changes: rpc.mutation && is_real,
             bytes: request.to_wire(),
             request,
             key,
@@ -97,7 +96,7 @@ impl<'a> Call<'a> {
             deadline,
             target,
             attempts: 0,
-            late: 0,
+            timeouts: 0,
             last: None,
             unknown: false,
             last_open: false,
@@ -112,13 +111,13 @@ impl<'a> Call<'a> {
         let mut endpoint = self.target.start()?;
         loop {
             self.attempts += 1;
-            // What takes its time is given more of it at each attempt: it would never be done otherwise.
+            // Double the timeout after each timed-out attempt. Otherwise a slow request would never complete.
             let patience = if self.once_only() {
                 self.timeout
             } else if self.request.cluster().is_some() {
                 self.shared.attempt_timeout.max(TAKEOVER_ATTEMPT)
             } else {
-                self.shared.attempt_timeout.saturating_mul(1 << self.late.min(LATE_MAX))
+                self.shared.attempt_timeout.saturating_mul(1 << self.timeouts.min(DOUBLINGS_MAX))
             };
             let limit = self.options.attempt_timeout.unwrap_or(patience);
             let by = self.deadline.min(Instant::now() + limit);
@@ -148,31 +147,30 @@ impl<'a> Call<'a> {
             if now + delay >= self.deadline || self.attempts >= ATTEMPTS_MAX {
                 return Err(self.out_of_time());
             }
-            tracing::debug!(method = self.rpc.path, from = %endpoint, to = %to, delay_ms = delay.as_millis(), attempt = self.attempts, "asking again");
+            tracing::debug!(method = self.rpc.path, from = %endpoint, to = %to, delay_ms = delay.as_millis(), attempt = self.attempts, "retrying request");
             tokio::time::sleep(delay).await;
             endpoint = to;
         }
     }
 
-    /// A change without an idempotency key: asked again after it may have been carried out, it could be carried out
-    /// twice.
+    /// Returns true for a change without an idempotency key, which a retry could apply twice.
     fn once_only(&self) -> bool {
         self.changes && self.key.is_empty()
     }
 
-    /// What to do next.
+    /// Records a failure and returns the next step.
     fn after_failure(&mut self, endpoint: &Endpoint, failed: Failed) -> Next {
         match failed {
             Failed::NotConnected(error) => self.target.not_connected(endpoint, error),
             Failed::Refused { error, broke } => {
-                let said = verdict(&error, broke);
-                self.late += u32::from(error.code() == "deadline_exceeded");
-                self.last_open = said == Verdict::Open;
+                let outcome = verdict(&error, broke);
+                self.timeouts += u32::from(error.code() == "deadline_exceeded");
+                self.last_open = outcome == Verdict::Open;
                 self.unknown = self.changes
-                    && match said {
+                    && match outcome {
                         Verdict::Open => true,
                         Verdict::Refused => self.unknown,
-                        // Without a key nothing was looked up.
+                        // Without a key, the state machine did not look for an earlier attempt.
                         Verdict::Settled => self.unknown && self.once_only(),
                     };
                 if self.last_open && self.once_only() {
@@ -206,7 +204,7 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// True, once, where the token was refused and its file holds another by now.
+    /// Returns true, once per call, if the token was rejected and its file now holds a new one.
     fn stale_token(&mut self, error: &Error) -> bool {
         let refused = matches!(error.code(), "unauthenticated" | "credential_expired");
         if !refused || self.reloaded {
@@ -216,8 +214,8 @@ impl<'a> Call<'a> {
         self.shared.reload_token()
     }
 
-    /// True, once, where a key that was just made counts as expired: this machine's clock is behind the mesh's, and
-    /// a ULID says when it was made. Nothing was applied, so another key that tells no time does instead.
+    /// Handles a fresh key that the mesh rejects as expired, once per call. A ULID contains its creation time, so this
+    /// machine's clock is behind. Nothing was applied, so the call retries with a key without a timestamp.
     fn clock_is_slow(&mut self, error: &Error) -> bool {
         if error.code() != "idempotency_key_expired" || !self.minted || self.unknown {
             return false;
@@ -232,7 +230,7 @@ impl<'a> Call<'a> {
         true
     }
 
-    /// Nobody could be reached any more; if somebody had answered before, that is said too.
+    /// Returns the error for a call that can no longer reach any endpoint.
     fn unreachable(&mut self) -> Error {
         let error = self.shared.cannot_connect(self.target.route.attempts());
         // Nothing was sent this time.
@@ -254,10 +252,10 @@ impl<'a> Call<'a> {
                     let hint = match self.shared.transport {
                         Transport::Auto | Transport::H2 => "raise --request-timeout, or see `mesh status`",
                         Transport::H3 => {
-                            "`transport` is h3, so nothing else was tried: with auto or h2 it goes over TCP"
+                            "`transport` is h3, so nothing else was tried: use auto or h2 for TCP"
                         }
                     };
-                    Error::deadline(format!("no answer within {waited}"), hint)
+                    Error::deadline(format!("no response within {waited}"), hint)
                 } else {
                     self.shared.cannot_connect(attempts).with_detail(&suffix)
                 };
@@ -267,7 +265,7 @@ impl<'a> Call<'a> {
     }
 
     fn give_up(&mut self, suffix: &str) -> Error {
-        let error = self.last.take().unwrap_or_else(|| Error::deadline("no answer", ""));
+        let error = self.last.take().unwrap_or_else(|| Error::deadline("no response", ""));
         let error = if suffix.is_empty() {
             error
         } else {
@@ -285,8 +283,8 @@ impl<'a> Call<'a> {
             self.target.explain(error)
         };
         match error.code() {
-            "not_leader" | "unavailable" => error.or_hint("see `mesh status`: without a quorum nobody leads"),
-            "deadline_exceeded" => error.or_hint("try again, with a longer --request-timeout where that helps"),
+            "not_leader" | "unavailable" => error.or_hint("see `mesh status`: there is no leader without a quorum"),
+            "deadline_exceeded" => error.or_hint("try again, with a longer --request-timeout if necessary"),
             _ => error,
         }
     }

@@ -1,4 +1,4 @@
-//! What a failure says about the mutation that was sent: the one place that decides whether its outcome is known.
+//! Decides whether a failed mutation may have been applied. No other module decides this.
 
 use proto::codes;
 use tonic::Code;
@@ -6,20 +6,20 @@ use tonic::Code;
 use super::attempt::FATAL_ALERT;
 use crate::Error;
 
-/// What one failed attempt says about the mutation that it carried.
+/// The outcome of a mutation, as far as one failed attempt shows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
     /// This attempt may have been applied.
     Open,
-    /// This attempt was not applied. Of earlier ones the answer knows nothing: it was decided before the key was
-    /// looked up, or the key is forgotten.
+    /// This attempt was not applied. Earlier ones may have been: the rejection came before the key lookup, or the key
+    /// has expired.
     Refused,
-    /// Neither this attempt nor an earlier one under the same key was applied, nor will be: the state machine
-    /// looked the key up, and remembers this answer under it.
+    /// No attempt with this key was or will be applied. The state machine looked the key up and stored this response
+    /// under it.
     Settled,
 }
 
-/// Judges a failure. `broke` is true where the connection ended before an answer came.
+/// Classifies a failure. `broke` is true if the connection ended before the response.
 pub(super) fn verdict(error: &Error, broke: bool) -> Verdict {
     if broke && !is_refused_certificate(error) {
         return Verdict::Open;
@@ -31,7 +31,7 @@ pub(super) fn verdict(error: &Error, broke: bool) -> Verdict {
         return Verdict::Settled;
     }
     match codes::Code::of(error.code()) {
-        // Such as the answer of a cluster without a leader.
+        // For example, the response of a cluster without a leader.
         codes::Code::Unavailable if error.problem().unchanged => Verdict::Refused,
         codes::Code::Unavailable | codes::Code::DeadlineExceeded | codes::Code::Internal => Verdict::Open,
         codes::Code::NotFound
@@ -41,13 +41,13 @@ pub(super) fn verdict(error: &Error, broke: bool) -> Verdict {
         | codes::Code::RevisionMismatch
         | codes::Code::PendingApproval
         | codes::Code::IdempotencyKeyReused => Verdict::Settled,
-        // A name that this program does not know is a rule's only where its status is that of rules.
+        // An unknown code is a rule's name only if it has the status that rules have.
         codes::Code::Rule if error.status() == Code::FailedPrecondition => Verdict::Settled,
         codes::Code::Rule
-        // The state machine answers these two as well, but so does the way to it, and nothing tells them apart.
+        // Both the state machine and the layers before it return these two, and the client cannot tell which did.
         | codes::Code::InvalidArgument
         | codes::Code::ResourceExhausted
-        // An earlier attempt may be what is forgotten, or what is known to have been answered, though not how.
+        // An earlier attempt may have been applied, although its key or its stored response is gone.
         | codes::Code::IdempotencyKeyExpired
         | codes::Code::Compacted
         | codes::Code::TokenMismatch
@@ -86,8 +86,8 @@ fn is_refused_certificate(error: &Error) -> bool {
     names.iter().any(|name| alert.starts_with(name))
 }
 
-/// A status that no node of the mesh gave: a proxy's, or this side's own. Only those that are given before a request
-/// is passed on say that it was not.
+/// Classifies a status from a proxy or from the client itself. Only statuses that are returned before forwarding rule
+/// out a change.
 fn of_status(status: Code) -> Verdict {
     match status {
         Code::InvalidArgument
@@ -144,9 +144,10 @@ mod tests {
         Error::from_status(&status)
     }
 
-    /// The codes that only the state machine gives, under the key; all others leave an earlier attempt open.
+    /// Only codes that the state machine stores under the key settle the outcome. All others leave earlier attempts
+    /// open.
     #[test]
-    fn only_what_the_state_machine_answers_settles() {
+    fn only_state_machine_codes_settle_the_outcome() {
         let settled: Vec<&str> = codes::Code::ALL
             .into_iter()
             .filter(|code| verdict(&answer(code.as_str(), code.grpc(), false), false) == Verdict::Settled)
@@ -178,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replay_settles_whatever_it_says_and_a_broken_connection_never_does() {
+    fn replay_settles_the_outcome_and_broken_connection_does_not() {
         for code in codes::Code::ALL {
             let replayed = answer(code.as_str(), code.grpc(), true);
             assert_eq!(verdict(&replayed, false), Verdict::Settled, "{code:?}");
@@ -186,7 +187,7 @@ mod tests {
         }
     }
 
-    /// A caller that repeats what is retryable gets through an outage of the cluster.
+    /// A caller that retries retryable errors gets through an outage of the cluster.
     #[test]
     fn an_outage_leaves_a_change_open_only_if_a_node_does_not_rule_it_out() {
         let unavailable = |unchanged| {
@@ -215,9 +216,9 @@ mod tests {
         assert_eq!(verdicts, [Verdict::Refused, Verdict::Refused, Verdict::Open]);
     }
 
-    /// Somebody between us and the mesh does not know what became of the mutation.
+    /// A proxy between the client and the mesh does not know the mutation's outcome.
     #[test]
-    fn what_no_node_answered_never_settles() {
+    fn proxy_status_never_settles_the_outcome() {
         for status in (0..=16).map(Code::from_i32) {
             let error = Error::from_status(&tonic::Status::new(status, "a proxy"));
             assert_ne!(verdict(&error, false), Verdict::Settled, "{status:?}");

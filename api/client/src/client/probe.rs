@@ -47,7 +47,7 @@ pub(super) fn search(shared: &Arc<Shared>, active: &str) {
     start(shared, SEARCH, Some(active));
 }
 
-/// Probes run in tasks of their own: a call with a short deadline still finds the way for the next one.
+/// Starts the probes in their own tasks, so that a call with a short deadline still updates routing for the next one.
 fn start(shared: &Arc<Shared>, interval: ProbeInterval, except: Option<&str>) {
     for cluster in shared.directory.begin_probes(interval, except) {
         let shared = Arc::clone(shared);

@@ -1,4 +1,4 @@
-//! Which endpoint comes next, and when to stop: the decisions of a call, without its I/O.
+//! Picks a call's next endpoint and backoff, and decides when to give up. Does no I/O.
 
 use std::time::Duration;
 
@@ -10,33 +10,33 @@ use crate::{
     error::Attempt,
 };
 
-/// Times all endpoints are tried when none can be reached, before the caller hears of it.
+/// Maximum number of rounds over all endpoints while none is reachable.
 pub(super) const ROUNDS_MAX: u32 = 3;
-/// Redirects that are followed at once; later ones wait first, for the cluster is still making up its mind.
+/// Number of redirects followed without delay. Later ones back off, because an election is probably running.
 const HOPS_AT_ONCE: u32 = 2;
 const BACKOFF_FIRST: Duration = Duration::from_millis(50);
-/// While a leader is being elected: the longer this is, the later the first write after a failover.
+/// Maximum backoff during an election. A higher value delays the first write after a failover.
 const BACKOFF_MAX: Duration = Duration::from_millis(250);
-/// Where the caller is asked to slow down.
+/// Maximum backoff if the client is throttled.
 const BACKOFF_SLOW_MAX: Duration = Duration::from_secs(1);
-/// Attempts that may end in something that looks like a defect rather than an absence.
-const ODD_MAX: u32 = 4;
+/// Maximum number of attempts that fail with an unexpected status, which suggests a defect and not an outage.
+const UNEXPECTED_MAX: u32 = 4;
 
-/// What a call does after a failure.
+/// A call's next step after a failure.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Next {
-    /// Ask `endpoint` after `delay`.
+    /// Retry at `endpoint` after `delay`.
     Ask { endpoint: Endpoint, delay: Duration },
-    /// Give up: nobody can be reached.
+    /// Give up: no endpoint is reachable.
     Unreachable,
-    /// Give up: the error is the answer.
+    /// Give up: the error is final.
     Stop,
 }
 
-/// The way of one call through the endpoints.
+/// The retry state of one call across the endpoints.
 pub(super) struct Route {
     endpoints: Vec<Endpoint>,
-    /// Failed connects since something last answered.
+    /// Failed connects since the last response.
     unreachable: Vec<(Endpoint, ConnectError)>,
     /// Failed connects of the previous round.
     last_round: Vec<(Endpoint, ConnectError)>,
@@ -44,7 +44,7 @@ pub(super) struct Route {
     rounds_max: u32,
     hops: u32,
     backoffs: u32,
-    odd: u32,
+    unexpected: u32,
 }
 
 impl Route {
@@ -57,7 +57,7 @@ impl Route {
             rounds_max,
             hops: 0,
             backoffs: 0,
-            odd: 0,
+            unexpected: 0,
         }
     }
 
@@ -74,7 +74,7 @@ impl Route {
         self.rounds = 0;
     }
 
-    /// `endpoint` could not be connected.
+    /// Returns the next step after `endpoint` could not be connected.
     pub(super) fn not_connected(&mut self, endpoint: &Endpoint, error: ConnectError, entropy: &dyn Entropy) -> Next {
         self.unreachable.retain(|(known, _)| known != endpoint);
         self.unreachable.push((endpoint.clone(), error));
@@ -103,7 +103,7 @@ impl Route {
         }
     }
 
-    /// `endpoint` answered with `error`, or the connection broke before it did.
+    /// Returns the next step after `endpoint` returned `error`, or after the connection `broke`.
     pub(super) fn refused(&mut self, endpoint: &Endpoint, error: &Error, broke: bool, entropy: &dyn Entropy) -> Next {
         self.rounds = 0;
         self.unreachable.clear();
@@ -115,8 +115,8 @@ impl Route {
                 error.status(),
                 Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled
             ) {
-                self.odd += 1;
-                if self.odd >= ODD_MAX {
+                self.unexpected += 1;
+                if self.unexpected >= UNEXPECTED_MAX {
                     return Next::Stop;
                 }
             }
@@ -130,7 +130,7 @@ impl Route {
         }
         let asked = Duration::from_millis(u64::from(error.problem().retry_after_ms));
         let (endpoint, delay) = match error.code() {
-            // The caller's own share is used up; another node would count the same.
+            // The caller's own quota is used up, and another node would apply the same limit.
             "rate_limited" | "resource_exhausted" => (endpoint.clone(), self.backoff_up_to(BACKOFF_SLOW_MAX, entropy)),
             // This leader is the first to know the result of the hand-over.
             "handing_over" => (endpoint.clone(), self.backoff(entropy)),
@@ -151,8 +151,8 @@ impl Route {
 
     fn redirected(&mut self, endpoint: &Endpoint, error: &Error, entropy: &dyn Entropy) -> Next {
         self.hops += 1;
-        // Without TLS only to this machine, and only where the one who says so was asked in the same way: a redirect
-        // must not talk the token out of TLS, whatever other endpoints the context has.
+        // Follow a plaintext redirect only from a plaintext loopback endpoint. A redirect must not move the token out
+        // of TLS, regardless of the context's other endpoints.
         let plain = endpoint.is_plain_loopback();
         let leader = error.leader().and_then(|api| api.parse::<Endpoint>().ok());
         let leader = leader.filter(|leader| leader.is_tls() || plain);
@@ -175,7 +175,7 @@ impl Route {
         }
     }
 
-    /// What was tried in vain, for the error.
+    /// Returns the failed connects, for the error.
     pub(super) fn attempts(&self) -> Vec<Attempt> {
         let text = |(endpoint, error): &(Endpoint, ConnectError)| Attempt {
             endpoint: endpoint.to_string(),
@@ -189,12 +189,12 @@ impl Route {
         failed.iter().map(text).collect()
     }
 
-    /// The endpoint behind `endpoint`; the first where it is not one of the configured.
+    /// Returns the endpoint after `endpoint`, or the first one if `endpoint` is not configured.
     pub(super) fn other(&self, endpoint: &Endpoint) -> Endpoint {
         self.after(endpoint).next().unwrap_or(endpoint).clone()
     }
 
-    /// All configured endpoints, beginning behind `endpoint`.
+    /// Returns all configured endpoints, starting after `endpoint`.
     fn after(&self, endpoint: &Endpoint) -> impl Iterator<Item = &Endpoint> {
         let start = self
             .endpoints
@@ -209,7 +209,8 @@ impl Route {
         self.backoff_up_to(BACKOFF_MAX, entropy)
     }
 
-    /// Grows from 50 ms to `max`, of which a random half is left out, so that callers do not come back together.
+    /// Returns an exponential backoff from 50 ms to `max`. Jitter removes up to half of it, so that clients do not
+    /// retry together.
     fn backoff_up_to(&mut self, max: Duration, entropy: &dyn Entropy) -> Duration {
         let full = BACKOFF_FIRST.saturating_mul(1 << self.backoffs.min(10)).min(max);
         self.backoffs += 1;
@@ -322,7 +323,7 @@ mod tests {
             at("http://10.0.0.1:3"),
         );
         let follows = |from: &Endpoint, to: &str| {
-            // That some endpoint of the context has no TLS is no leave for the others.
+            // A plaintext endpoint in the context does not allow plaintext redirects from the others.
             let mut route = Route::new(&[tls.clone(), plain.clone(), far.clone()], ROUNDS_MAX);
             asked(route.refused(from, &not_leader(to), false, &Fixed)) == at(to)
         };
@@ -342,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn a_final_answer_stops() {
+    fn final_error_stops_the_call() {
         let mut route = Route::new(&[endpoint(1)], ROUNDS_MAX);
         let error = Error::local("etag_mismatch", Code::Aborted, "", "");
         assert_eq!(route.refused(&endpoint(1), &error, false, &Fixed), Next::Stop);

@@ -1,5 +1,4 @@
-//! Calls whose answer is a stream: the way to a node that answers is that of any other call, then messages come until
-//! the stream is over.
+//! Server-streaming calls. A stream is opened with the same routing and retries as any other call.
 
 use std::{marker::PhantomData, sync::Arc, time::Duration};
 
@@ -22,12 +21,12 @@ use crate::{
     methods::{Rpc, SaveBackup},
 };
 
-/// How long a stream may bring nothing: longer than a node waits for its disk.
+/// Maximum silence on a stream. It is longer than a node waits for its disk.
 const SILENCE_MAX: Duration = Duration::from_secs(45);
 
 /// A stream of messages.
 pub struct Stream<T> {
-    /// What came with the stream's beginning.
+    /// The metadata of the stream's initial response.
     pub meta: Meta,
     messages: tonic::Streaming<Bytes>,
     silence_max: Duration,
@@ -35,17 +34,17 @@ pub struct Stream<T> {
 }
 
 impl<T: Wire> Stream<T> {
-    /// Takes a silence of this length for a node that is gone.
+    /// Sets the silence after which the node counts as gone.
     #[must_use]
     pub fn silent_for(self, silence_max: Duration) -> Self {
         Self { silence_max, ..self }
     }
 
-    /// The next message; none after the last. A stream that fails does not go on: ask for it again.
+    /// Returns the next message, or `None` at the end. A failed stream cannot be resumed: open it again.
     ///
     /// # Errors
-    /// What the mesh answers in the midst of it; `unavailable` where the connection broke, or a message is none of the contract; `deadline_exceeded` where
-    /// nothing came for 45 s, or for as long as [`Stream::silent_for`] says.
+    /// The error that the mesh sends in mid-stream. `unavailable` if the connection broke or a message does not decode.
+    /// `deadline_exceeded` after 45 s of silence, or after the time set by [`Stream::silent_for`].
     pub async fn next(&mut self) -> Result<Option<T>> {
         let Some(bytes) = self.next_bytes().await? else {
             return Ok(None);
@@ -56,7 +55,7 @@ impl<T: Wire> Stream<T> {
     }
 
     fn broke_off(&self, why: &str) -> Error {
-        let detail = format!("{} broke off: {why}", self.meta.endpoint);
+        let detail = format!("the stream from {} broke off: {why}", self.meta.endpoint);
         Error::local("unavailable", tonic::Code::Unavailable, detail, "").into_retryable()
     }
 
@@ -73,17 +72,17 @@ impl<T: Wire> Stream<T> {
             Err(_) => {
                 let waited = crate::duration::format(self.silence_max);
                 let detail = format!("{} sent nothing for {waited}", self.meta.endpoint);
-                Err(Error::deadline(detail, "ask another node"))
+                Err(Error::deadline(detail, "try another node"))
             }
         }
     }
 }
 
 impl Client {
-    /// Begins a backup of the whole mesh. [`crate::backup::Receiver`] tells whether what comes is whole.
+    /// Starts a backup of the whole mesh. [`crate::backup::Receiver`] checks that the download is complete.
     ///
-    /// [`Consistency::Local`](crate::Consistency::Local): what the answering node has applied, also where there is no
-    /// quorum. The audit trail is not told then.
+    /// With [`Consistency::Local`](crate::Consistency::Local), the backup holds the contacted node's applied state and
+    /// needs no quorum. Such a backup is not recorded in the audit trail.
     ///
     /// # Errors
     /// As [`Client::call`].
@@ -99,12 +98,12 @@ impl Client {
         self.open::<SaveBackup>(request, options).await
     }
 
-    /// Begins the next call elsewhere, where there is an elsewhere.
+    /// Makes the next call start at another endpoint, if there is one.
     pub(crate) fn avoid(&self, endpoint: &str) {
         target::avoid(&self.shared, endpoint);
     }
 
-    /// Begins a stream. The options' timeout is for its beginning alone.
+    /// Opens a stream. The options' timeout covers only the opening.
     ///
     /// # Errors
     /// As [`Client::call`].

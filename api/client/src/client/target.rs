@@ -141,7 +141,7 @@ impl<'a> Target<'a> {
         }
         let (stage, detail) = match timeout_at(deadline, Box::pin(probe::ping(self.shared, endpoint))).await {
             Ok(Err(Failed::NotConnected(error))) => return Err(error),
-            Ok(Err(Failed::Refused { broke: true, .. })) | Err(_) => (Stage::Timeout, "no answer"),
+            Ok(Err(Failed::Refused { broke: true, .. })) | Err(_) => (Stage::Timeout, "no response"),
             Ok(_) if self.scope.endpoints(&self.shared.directory.table()).contains(endpoint) => return Ok(()),
             Ok(_) => (Stage::Network, "not known to be in the cluster of the first endpoint"),
         };

@@ -1,4 +1,4 @@
-//! The context file: TOML, read key by key, so that an error can name key and line and never a value that is secret.
+//! Parses the context file key by key, so that an error names the key and line but never a secret value.
 
 use std::path::{Path, PathBuf};
 
@@ -7,7 +7,7 @@ use toml::de::{DeTable, DeValue};
 
 use crate::{Error, Result};
 
-/// What a context file says. Each value with its line, from 1.
+/// The content of a context file. Each value has its line number, starting at 1.
 #[derive(Default)]
 pub(super) struct File {
     pub endpoints: Option<(Vec<String>, usize)>,
@@ -30,7 +30,7 @@ pub(super) fn read(path: &Path) -> Result<File> {
 
 fn parse(text: &str, path: &Path) -> Result<File> {
     let table = DeTable::parse(text).map_err(|error| {
-        // Not the error's own form: that quotes the line, which may hold a token.
+        // Do not use the error's `Display`: it quotes the line, which may hold a token.
         let line = error.span().map_or(1, |span| line_of(text, span.start));
         Error::invalid(
             format!("{}:{line}: {}", path.display(), first_line(error.message())),
@@ -49,13 +49,13 @@ fn parse(text: &str, path: &Path) -> Result<File> {
         let name: &str = key.get_ref();
         let string = || match value.get_ref() {
             DeValue::String(text) if !text.is_empty() => Ok(text.to_string()),
-            _ => Err(at(&format!("`{name}` must be a text that is not empty"))),
+            _ => Err(at(&format!("`{name}` must be a non-empty string"))),
         };
         let file_path = || string().map(|text| (PathBuf::from(text), line));
         match name {
             "endpoints" => {
                 file.endpoints = Some((
-                    endpoints(value.get_ref()).ok_or_else(|| at("`endpoints` must be a list of texts"))?,
+                    endpoints(value.get_ref()).ok_or_else(|| at("`endpoints` must be a list of strings"))?,
                     line,
                 ))
             }
@@ -88,7 +88,7 @@ fn unknown_key(name: &str) -> String {
     }
 }
 
-/// A list of texts, or one text with commas.
+/// Parses a list of strings, or one comma-separated string.
 fn endpoints(value: &DeValue<'_>) -> Option<Vec<String>> {
     match value {
         DeValue::String(text) => Some(super::resolve::split(text)),

@@ -1,4 +1,4 @@
-//! Flag > environment > file > default, value by value.
+//! Resolves each value by precedence: flag > environment > file > default.
 
 use std::path::{Path, PathBuf};
 
@@ -20,18 +20,18 @@ pub(super) fn resolve(flags: &Flags, environment: &Environment) -> Result<Contex
         None => (PathBuf::new(), File::default()),
         Some(path) => (path.clone(), file::read(path)?),
     };
-    let places = Places {
+    let sources = Sources {
         flags,
         environment,
         path: &path,
         file: &file,
     };
     Ok(Context {
-        endpoints: places.endpoints()?,
-        ca: resolve_path(places.ca()?)?,
-        credential: places.credential()?,
-        timeout: places.timeout()?,
-        transport: places.transport()?,
+        endpoints: sources.endpoints()?,
+        ca: resolve_path(sources.ca()?)?,
+        credential: sources.credential()?,
+        timeout: sources.timeout()?,
+        transport: sources.transport()?,
         file: chosen,
     })
 }
@@ -45,7 +45,7 @@ pub(super) fn split(list: &str) -> Vec<String> {
         .collect()
 }
 
-/// The default file counts only where it exists; one that was named must.
+/// Picks the context file. The default file is optional, but a named one must exist.
 fn choose_file(flags: &Flags, environment: &Environment) -> Result<Sourced<Option<PathBuf>>> {
     if let Some(path) = &flags.context {
         return Ok(Sourced {
@@ -66,14 +66,14 @@ fn choose_file(flags: &Flags, environment: &Environment) -> Result<Sourced<Optio
     Ok(Sourced::default(path))
 }
 
-struct Places<'a> {
+struct Sources<'a> {
     flags: &'a Flags,
     environment: &'a Environment,
     path: &'a Path,
     file: &'a File,
 }
 
-impl Places<'_> {
+impl Sources<'_> {
     fn line(&self, line: usize) -> Origin {
         Origin::File {
             path: self.path.to_owned(),
@@ -161,9 +161,9 @@ impl Places<'_> {
         })
     }
 
-    /// The kinds are alternatives: the highest place that names any decides, and may name one kind only.
+    /// Returns the credential of the highest source that names one. That source may name only one kind.
     fn credential(&self) -> Result<Sourced<Credential>> {
-        let flags = Named {
+        let flags = NamedCredentials {
             token: None,
             token_file: self
                 .flags
@@ -180,7 +180,7 @@ impl Places<'_> {
             let path = self.environment.read(name)?;
             Ok::<_, Error>(path.map(|path| (PathBuf::from(path), Origin::Env(name))))
         };
-        let environment = Named {
+        let environment = NamedCredentials {
             token: self
                 .environment
                 .read("MESH_TOKEN")?
@@ -190,7 +190,7 @@ impl Places<'_> {
             key: path("MESH_KEY")?,
         };
         let path = |named: &Option<(PathBuf, usize)>| named.clone().map(|(path, line)| (path, self.line(line)));
-        let file = Named {
+        let file = NamedCredentials {
             token: self.file.token.clone().map(|(token, line)| (token, self.line(line))),
             token_file: path(&self.file.token_file),
             cert: path(&self.file.cert),
@@ -205,15 +205,15 @@ impl Places<'_> {
     }
 }
 
-/// The credentials that one place names.
-struct Named {
+/// The credentials that one source names.
+struct NamedCredentials {
     token: Option<(secrecy::SecretString, Origin)>,
     token_file: Option<(PathBuf, Origin)>,
     cert: Option<(PathBuf, Origin)>,
     key: Option<(PathBuf, Origin)>,
 }
 
-impl Named {
+impl NamedCredentials {
     fn one(mut self, environment: &Environment) -> Result<Option<Sourced<Credential>>> {
         for (path, origin) in [&mut self.token_file, &mut self.cert, &mut self.key]
             .into_iter()
@@ -355,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn the_credential_of_the_highest_place_replaces_the_others() {
+    fn highest_source_decides_the_credential() {
         let fixture = Fixture::new(FULL);
         let origin = |flags, variables: &[(&str, &str)]| {
             let context = fixture.load(flags, variables).unwrap_or_else(|e| panic!("{e}"));
@@ -378,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_ambiguous_or_half_is_refused() {
+    fn ambiguous_or_incomplete_settings_are_rejected() {
         let fixture = Fixture::new(FULL);
         assert!(
             code(fixture.load(Flags::default(), &[("MESH_TOKEN", "s3cret"), ("MESH_TOKEN_FILE", "/t")]))
@@ -430,7 +430,7 @@ mod tests {
         ] {
             let text = code(fixture.load(Flags::default(), &[(given, "b:2")]));
             assert!(
-                text.contains(given) && text.contains(&format!("{meant} is meant")),
+                text.contains(given) && text.contains(&format!("did you mean {meant}?")),
                 "{text}"
             );
         }
@@ -470,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn no_form_of_a_context_shows_the_token() {
+    fn debug_output_hides_the_token() {
         let fixture = Fixture::new(FULL);
         let context = fixture
             .load(Flags::default(), &[("MESH_TOKEN", "s3cret")])

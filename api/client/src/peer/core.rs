@@ -1,6 +1,6 @@
-//! When a peer serves which shard: a value with events in and actions out, without IO and without a clock of its own.
+//! The state machine that decides when a peer serves which shard. It maps events to actions, without IO or a clock.
 //!
-//! Times are durations since the peer began, on a clock that never steps back.
+//! Times are durations since the peer started, on a monotonic clock.
 
 mod affinity;
 mod hand_over;
@@ -18,16 +18,16 @@ use self::hand_over::HandOver;
 use super::event::{Action, Event, Owner, ShardKey, Why};
 use crate::shards::{Known, Token};
 
-/// How soon what was not answered is tried again.
+/// The delay before an unanswered request is retried.
 pub const RETRY: Duration = Duration::from_millis(500);
-/// The first pause between heartbeats, until the mesh names one.
+/// The heartbeat interval until the mesh sends one.
 const NEXT: Duration = Duration::from_secs(1);
-/// The shortest pause that is kept, whatever the mesh says.
+/// The minimum heartbeat interval, regardless of what the mesh sends.
 const NEXT_MIN: Duration = Duration::from_millis(50);
 
-/// A shard as the view has it.
+/// A shard's state in the peer's view.
 #[derive(Debug, Clone)]
-struct Seen {
+struct ShardView {
     mine: bool,
     affinity: bool,
     /// The number of shards in its namespace; 0 if the node does not send it.
@@ -53,61 +53,61 @@ enum Preparation {
     Failed,
 }
 
-/// A place in the mesh's history. After a restore revisions are counted from an earlier one: the epoch goes first.
+/// A position in the mesh's history. A restore resets revisions to an earlier one, so the epoch is compared first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-struct At {
+struct Position {
     epoch: u64,
     revision: u64,
 }
 
-/// The right to serve, which only a leader of the epoch gives that is known.
+/// The right to serve. It is valid only if a leader of the latest known epoch granted it.
 #[derive(Debug, Clone, Copy)]
 struct Lease {
     until: Duration,
     epoch: u64,
 }
 
-/// An acknowledgement that has to be made.
+/// A pending acknowledgement of a move step.
 #[derive(Debug, Clone, Copy)]
 struct Ack {
     begun: u64,
     step: Step,
     token: Token,
-    sent: Sent,
+    sent: AckState,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Sent {
-    OnItsWay,
-    /// It was not taken, and is sent again then.
+enum AckState {
+    InFlight,
+    /// It failed, and is retried at this time.
     Again(Duration),
-    /// It was taken, or is of no use.
+    /// It was accepted, or is no longer needed.
     Done,
 }
 
-/// A peer that stops.
+/// The state of a peer that is leaving.
 #[derive(Debug, Clone, Copy)]
 struct Leaving {
     since: Duration,
-    /// Whether the mesh has been told, or does not want to hear of it.
+    /// True once the mesh has acknowledged the departure or rejected the peer.
     told: bool,
 }
 
-/// What a peer knows and does.
+/// The state of one peer.
 #[derive(Debug)]
 pub struct Core {
     id: String,
-    /// The mesh, and the latest epoch that anybody spoke of.
+    /// The mesh's id and the latest epoch seen in any response.
     known: Known,
-    /// Since when it is this mesh; who was asked before answers for another.
+    /// The time of the last change of mesh. Responses to earlier requests are from the previous mesh.
     known_since: Duration,
-    /// The epoch of the watch that runs; none before it begins.
+    /// The epoch of the current watch; `None` before it begins.
     stream: Option<u64>,
-    view: BTreeMap<ShardKey, Seen>,
-    /// Where the view is whole; none before there is one.
-    seen: Option<At>,
-    /// How late the view has to be.
-    floor: At,
+    view: BTreeMap<ShardKey, ShardView>,
+    /// The position up to which the view is complete; `None` before the first snapshot.
+    seen: Option<Position>,
+    /// The position that the view must reach before the peer may serve.
+    floor: Position,
     lease: Option<Lease>,
     /// True from a refusal until the next lease. An expired or zero lease is no refusal.
     denied: bool,
@@ -116,38 +116,39 @@ pub struct Core {
     /// The shards in `serving` that were started under affinity ownership.
     affinity: BTreeSet<ShardKey>,
     stopping: BTreeSet<ShardKey>,
-    /// Those that it failed to stop: never said to be stopped, and served again once the mesh gives their move up.
-    unsure: BTreeSet<ShardKey>,
+    /// Shards whose stop failed. They are never acknowledged as stopped, and are served again once the mesh cancels
+    /// their move.
+    stop_failed: BTreeSet<ShardKey>,
     preparing: BTreeMap<ShardKey, (u64, Preparation)>,
-    /// Those of which a preparation has not ended, be it of use or not: nothing else is begun on them.
+    /// Shards with a running preparation, even an abandoned one. No other call starts on them.
     busy: BTreeSet<ShardKey>,
     acks: BTreeMap<ShardKey, Ack>,
     hand_over: Option<HandOver>,
     leaving: Option<Leaving>,
-    /// What was last looked at all shards for.
+    /// The gate at the last evaluation of all shards.
     gate: Gate,
-    /// What was changed or ended since then. What follows for a shard depends on it and on the gate alone, so that one of
-    /// thousands costs as much as one of a few.
+    /// Shards that changed since the last evaluation. A shard's actions depend only on itself and the gate, so an
+    /// event's cost is independent of the number of shards.
     touched: Touched,
 }
 
-/// What every shard's lot depends on.
+/// The conditions that apply to all shards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 struct Gate {
     epoch: u64,
     leaving: bool,
     leased: bool,
     denied: bool,
-    /// Whether the view is of the epoch that is known.
+    /// True if the view is from the latest known epoch.
     of_this_epoch: bool,
-    /// Whether it is as late as it has to be.
-    late_enough: bool,
+    /// True if the view has reached the floor.
+    reached_floor: bool,
 }
 
 impl Gate {
     /// Returns true if the peer may start shards, and serve exclusive ones.
     fn is_open(self) -> bool {
-        !self.leaving && self.leased && self.of_this_epoch && self.late_enough
+        !self.leaving && self.leased && self.of_this_epoch && self.reached_floor
     }
 }
 
@@ -166,7 +167,7 @@ impl Touched {
 }
 
 impl Core {
-    /// A peer that begins now, with a heartbeat.
+    /// Creates a peer whose first heartbeat is due now.
     pub fn new(id: &str) -> Self {
         Self {
             id: id.to_owned(),
@@ -175,14 +176,14 @@ impl Core {
             stream: None,
             view: BTreeMap::new(),
             seen: None,
-            floor: At::default(),
+            floor: Position::default(),
             lease: None,
             denied: false,
             beat_due: Some(Duration::ZERO),
             serving: BTreeMap::new(),
             affinity: BTreeSet::new(),
             stopping: BTreeSet::new(),
-            unsure: BTreeSet::new(),
+            stop_failed: BTreeSet::new(),
             preparing: BTreeMap::new(),
             busy: BTreeSet::new(),
             acks: BTreeMap::new(),
@@ -193,57 +194,57 @@ impl Core {
         }
     }
 
-    /// Has the next event look at every shard.
+    /// Makes the next event evaluate every shard.
     #[cfg(test)]
     pub(super) fn touch_all(&mut self) {
         self.touched = Touched::All;
     }
 
-    /// Until when it may serve, where nothing more is heard.
+    /// Returns the end of the lease, if there is one for the current epoch.
     pub fn lease_until(&self) -> Option<Duration> {
         let lease = self.lease.filter(|lease| lease.epoch == self.known.epoch);
         lease.map(|lease| lease.until)
     }
 
-    /// The mesh, and the latest epoch that anybody spoke of.
+    /// Returns the mesh's id and the latest epoch seen.
     pub fn known(&self) -> &Known {
         &self.known
     }
 
-    /// What it serves, and under which token.
+    /// Returns the shards being served, with their tokens.
     pub fn serving(&self) -> &BTreeMap<ShardKey, Token> {
         &self.serving
     }
 
-    /// Whether no work on any shard is under way.
+    /// Returns true if no shard is being served or stopped.
     pub fn is_idle(&self) -> bool {
         self.serving.is_empty() && self.stopping.is_empty()
     }
 
     /// Returns true if the peer is idle, and no stop of a shard that it still owns has failed.
     pub(super) fn has_stopped_all(&self) -> bool {
-        self.is_idle() && self.unsure.is_empty()
+        self.is_idle() && self.stop_failed.is_empty()
     }
 
-    /// Whether nobody waits for anything that a peer which stops has to say: that it does, and what it has done.
+    /// Returns true if a leaving peer has announced its departure and delivered all acknowledgements.
     pub fn has_said_all(&self) -> bool {
         let told = self.leaving.is_none_or(|leaving| leaving.told);
-        told && self.acks.values().all(|ack| ack.sent == Sent::Done)
+        told && self.acks.values().all(|ack| ack.sent == AckState::Done)
     }
 
-    /// When it has to be told the time next.
+    /// Returns the time at which the next [`Event::Tick`] is due.
     pub fn wake(&self) -> Option<Duration> {
         let lease = self
             .lease_until()
             .filter(|_| self.gate.leased && !self.serving.is_empty());
         let acks = self.acks.values().filter_map(|ack| match ack.sent {
-            Sent::Again(at) => Some(at),
-            Sent::OnItsWay | Sent::Done => None,
+            AckState::Again(at) => Some(at),
+            AckState::InFlight | AckState::Done => None,
         });
         self.beat_due.into_iter().chain(lease).chain(acks).min()
     }
 
-    /// Takes an event, and answers what follows from it.
+    /// Handles an event and returns the resulting actions.
     pub fn on(&mut self, now: Duration, event: Event) -> Vec<Action> {
         match event {
             Event::Tick => {}
@@ -258,8 +259,8 @@ impl Core {
                 if let Some(leaving) = self.leaving.as_mut().filter(|leaving| sent >= leaving.since) {
                     leaving.told = true;
                 }
-                self.answered(now, sent, lease, At { epoch, revision }, next);
-                self.hand_over_answered(now, sent, At { epoch, revision });
+                self.answered(now, sent, lease, Position { epoch, revision }, next);
+                self.hand_over_answered(now, sent, Position { epoch, revision });
             }
             Event::Unanswered => {
                 self.beat_due = Some(now + RETRY);
@@ -269,7 +270,7 @@ impl Core {
             Event::Begun { mesh, epoch } => self.begun(now, mesh, epoch),
             Event::View(update) => {
                 self.take(update);
-                self.hear_of(now, self.stream.unwrap_or_default());
+                self.observe_epoch(now, self.stream.unwrap_or_default());
             }
             Event::Prepared { shard, begun, ready } => {
                 self.touched.add(&shard);
@@ -285,7 +286,7 @@ impl Core {
             Event::StopFailed { shard } => {
                 self.touched.add(&shard);
                 if self.stopping.remove(&shard) {
-                    self.unsure.insert(shard);
+                    self.stop_failed.insert(shard);
                 }
             }
             Event::Told {
@@ -300,7 +301,7 @@ impl Core {
                     .get_mut(&shard)
                     .filter(|ack| (ack.begun, ack.step) == (begun, step))
                 {
-                    ack.sent = if done { Sent::Done } else { Sent::Again(now + RETRY) };
+                    ack.sent = if done { AckState::Done } else { AckState::Again(now + RETRY) };
                 }
             }
             Event::Leave => self.leave(now),
@@ -321,13 +322,13 @@ impl Core {
         }
     }
 
-    fn answered(&mut self, now: Duration, sent: Duration, lease: Duration, at: At, next: Duration) {
+    fn answered(&mut self, now: Duration, sent: Duration, lease: Duration, at: Position, next: Duration) {
         if sent < self.known_since {
             return;
         }
         self.beat_due = Some(sent.saturating_add(next.max(NEXT_MIN)).max(now));
         if at.epoch < self.known.epoch {
-            // Of a leader that was: its lease says nothing about what is now.
+            // The response is from a deposed leader, so its lease is invalid.
             return;
         }
         self.known.epoch = at.epoch;
@@ -336,7 +337,7 @@ impl Core {
             return;
         }
         if !self.has_lease(now) {
-            // Meanwhile the mesh may have given away what this view still calls its own.
+            // While the peer had no lease, the mesh may have reassigned shards that the view still shows as its own.
             self.floor = self.floor.max(at);
         }
         self.denied = false;
@@ -347,28 +348,28 @@ impl Core {
         });
     }
 
-    /// Whether it has one that lasts, of the epoch that is known.
+    /// Returns true if the peer has an unexpired lease for the current epoch.
     fn has_lease(&self, now: Duration) -> bool {
         self.lease_until().is_some_and(|until| now < until)
     }
 
     fn begun(&mut self, now: Duration, mesh: String, epoch: u64) {
         if !self.known.mesh.is_empty() && self.known.mesh != mesh {
-            // Nothing that is known says anything about another mesh, not even its epoch.
+            // No state carries over to another mesh, not even the epoch.
             self.known.epoch = 0;
             self.known_since = now;
             self.view.clear();
             self.touched = Touched::All;
-            (self.seen, self.floor, self.lease) = (None, At::default(), None);
+            (self.seen, self.floor, self.lease) = (None, Position::default(), None);
             self.beat_due = Some(now);
         }
         self.known.mesh = mesh;
         self.stream = Some(epoch);
-        self.hear_of(now, epoch);
+        self.observe_epoch(now, epoch);
     }
 
-    /// The mesh is at this epoch, or at a later one. A lease of before is none any more, and another is asked for at once.
-    fn hear_of(&mut self, now: Duration, epoch: u64) {
+    /// Raises the known epoch. That invalidates an existing lease, so a heartbeat is sent at once.
+    fn observe_epoch(&mut self, now: Duration, epoch: u64) {
         if epoch > self.known.epoch {
             self.known.epoch = epoch;
             if self.lease.is_some() {
@@ -377,20 +378,20 @@ impl Core {
         }
     }
 
-    /// A shard's token: whatever did not change since has the mesh's epoch of now all the same.
-    fn token(&self, seen: &Seen) -> Token {
+    /// Returns a shard's token with the current mesh epoch, even if the shard has not changed in that epoch.
+    fn token(&self, seen: &ShardView) -> Token {
         Token {
             mesh_epoch: seen.token.mesh_epoch.max(self.known.epoch),
             ..seen.token
         }
     }
 
-    /// Whether the view is of the epoch that is known.
+    /// Returns true if the view is from the latest known epoch.
     fn is_of_this_epoch(&self) -> bool {
         self.seen.is_some_and(|seen| seen.epoch >= self.known.epoch)
     }
 
-    /// What every shard's lot depends on, now.
+    /// Returns the current gate.
     fn gate(&self, now: Duration) -> Gate {
         Gate {
             epoch: self.known.epoch,
@@ -398,11 +399,11 @@ impl Core {
             leased: self.has_lease(now),
             denied: self.denied,
             of_this_epoch: self.is_of_this_epoch(),
-            late_enough: self.seen.is_some_and(|seen| seen >= self.floor),
+            reached_floor: self.seen.is_some_and(|seen| seen >= self.floor),
         }
     }
 
-    /// The token to serve a shard under; none where it is not to be served.
+    /// Returns the token under which to serve a shard, or `None` if it must not be served.
     fn may_serve(&self, gate: Gate, key: &ShardKey) -> Option<Token> {
         if !gate.is_open() {
             return None;
@@ -413,12 +414,12 @@ impl Core {
             .map(|seen| self.token(seen))
     }
 
-    fn why_not(&self, now: Duration, key: &ShardKey) -> Why {
-        let of_before = self.lease.is_some_and(|lease| lease.epoch < self.known.epoch);
+    fn stop_reason(&self, now: Duration, key: &ShardKey) -> Why {
+        let is_lease_stale = self.lease.is_some_and(|lease| lease.epoch < self.known.epoch);
         let needs_lease = !self.has_affinity(key) || self.denied;
         match self.view.get(key) {
             _ if self.leaving.is_some() => Why::Leaving,
-            _ if needs_lease && (of_before || !self.is_of_this_epoch()) => Why::Epoch,
+            _ if needs_lease && (is_lease_stale || !self.is_of_this_epoch()) => Why::Epoch,
             _ if needs_lease && !self.has_lease(now) => Why::Lease,
             Some(seen) if seen.mine && seen.moving.is_some() => Why::Moving,
             Some(seen) if seen.is_served_by_owner() => Why::Token,
@@ -427,8 +428,8 @@ impl Core {
     }
 }
 
-impl Seen {
-    /// Whether its owner serves it, as far as the mesh is concerned.
+impl ShardView {
+    /// Returns true if this peer owns the shard and its status allows serving.
     fn is_served_by_owner(&self) -> bool {
         let served = match self.status {
             Status::Active | Status::Paused => true,

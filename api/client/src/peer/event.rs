@@ -1,4 +1,4 @@
-//! What a peer's [`Core`](super::core::Core) is told, and what it answers.
+//! The inputs and outputs of a peer's [`Core`](super::core::Core).
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -6,7 +6,7 @@ use proto::v1::shard::r#move::Step;
 
 use crate::shards::{Known, Token, Update};
 
-/// Which shard.
+/// Identifies a shard.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ShardKey {
     /// Its namespace.
@@ -30,94 +30,94 @@ pub struct Owner {
     pub endpoints: Vec<String>,
 }
 
-/// How a peer is, in its own words.
+/// A peer's self-reported condition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Condition {
-    /// It serves.
+    /// The peer serves normally.
     #[default]
     Ready,
-    /// It asks to be given nothing more.
+    /// The peer asks for no more shards.
     Busy,
-    /// It is about to stop.
+    /// The peer is about to stop.
     Leaving,
 }
 
-/// Why a shard is not served any more.
+/// The reason why a shard is no longer served.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Why {
-    /// It goes to another peer, which waits for this one to stop.
+    /// It is moving to another peer, which waits for this one to stop.
     Moving,
-    /// It is another peer's, or nobody's.
+    /// It has another owner, or none.
     Lost,
-    /// The lease ran out: the mesh was not heard for too long.
+    /// The lease expired, because the mesh was unreachable for too long.
     Lease,
-    /// It is served under another token, at once.
+    /// It restarts at once under another token.
     Token,
-    /// The mesh is at a later epoch than the view or the lease is of: both are asked for anew.
+    /// The mesh's epoch is later than that of the view or the lease. The peer requests both again.
     Epoch,
-    /// The peer stops.
+    /// The peer is stopping.
     Leaving,
 }
 
-/// What happened.
+/// An input to the core.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Event {
-    /// Time went by.
+    /// Time has passed.
     Tick,
     /// A heartbeat was answered.
     Answered {
-        /// When it was sent.
+        /// The time at which the heartbeat was sent.
         sent: Duration,
-        /// For how long the peer may serve, from then on.
+        /// The lease's duration, counted from `sent`.
         lease: Duration,
-        /// How late the view has to be, where the lease had lapsed or was of an earlier epoch.
+        /// The revision that the view must reach, if the lease had expired or was from an earlier epoch.
         view_revision: u64,
-        /// The mesh's epoch, as its leader says.
+        /// The mesh's epoch according to its leader.
         epoch: u64,
-        /// When to send the next.
+        /// The interval until the next heartbeat.
         next: Duration,
     },
     /// A heartbeat was not answered.
     Unanswered,
-    /// The mesh does not know this peer, or not with this credential: it may not serve.
+    /// The mesh does not know this peer or rejects its credential, so the peer must not serve.
     Refused,
-    /// A watch on the peer's shards begins: what comes from now on is of this mesh and epoch.
+    /// A watch on the peer's shards has begun. Later updates are from this mesh and epoch.
     Begun {
-        /// Which mesh.
+        /// The mesh's id.
         mesh: String,
-        /// At which epoch.
+        /// The mesh's epoch.
         epoch: u64,
     },
-    /// What the peer knows of its shards.
+    /// An update to the peer's view of its shards.
     View(Update),
-    /// A shard was prepared, or could not be.
+    /// The preparation of a shard has succeeded or failed.
     Prepared {
-        /// Which.
+        /// The shard.
         shard: ShardKey,
-        /// For which move.
+        /// The revision at which the move began.
         begun: u64,
-        /// Whether it can be served.
+        /// True if the preparation succeeded.
         ready: bool,
     },
     /// Work on a shard has ended.
     Stopped {
-        /// Which.
+        /// The shard.
         shard: ShardKey,
     },
-    /// The program did not come to the end of stopping: whether work on the shard has ended is not known.
+    /// The program's stop did not complete, so work on the shard may still be running.
     StopFailed {
-        /// Which.
+        /// The shard.
         shard: ShardKey,
     },
-    /// An acknowledgement was taken, or is of no use; or is to be sent again.
+    /// An attempt to send an acknowledgement has ended.
     Told {
-        /// Of which shard.
+        /// The shard.
         shard: ShardKey,
-        /// For which move.
+        /// The revision at which the move began.
         begun: u64,
-        /// Of which step.
+        /// The acknowledged step.
         step: Step,
-        /// False where it has to be sent again.
+        /// True if it was accepted or is no longer needed; false if it must be retried.
         done: bool,
     },
     /// The peer stops serving now. This also ends a hand-over.
@@ -129,61 +129,61 @@ pub enum Event {
     HandOverUnsupported,
 }
 
-/// What to do.
+/// An output of the core.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
     /// Send a heartbeat.
     Beat {
-        /// The revision that the view is at.
+        /// The revision of the peer's view.
         seen_revision: u64,
-        /// Whether the peer is about to stop.
+        /// True if the peer is about to stop.
         leaving: bool,
     },
-    /// Get ready for a shard.
+    /// Prepare to serve a shard.
     Prepare {
-        /// Which.
+        /// The shard.
         shard: ShardKey,
-        /// For which move.
+        /// The revision at which the move began.
         begun: u64,
     },
-    /// What was prepared is of no use.
+    /// Discard a shard's preparation.
     Abandon {
-        /// Which.
+        /// The shard.
         shard: ShardKey,
     },
     /// Serve a shard.
     Start {
-        /// Which.
+        /// The shard.
         shard: ShardKey,
-        /// Under which token.
+        /// The fencing token to serve under.
         token: Token,
     },
-    /// Serve it no more.
+    /// Stop serving a shard.
     Stop {
-        /// Which.
+        /// The shard.
         shard: ShardKey,
         /// The token that it was served under.
         token: Token,
-        /// Why.
+        /// The reason.
         why: Why,
     },
-    /// Begin another watch in place of the one that runs, with all there is: that one is of an earlier epoch.
+    /// Replace the current watch, which is from an earlier epoch, with one that starts from a snapshot.
     Follow(Known),
     /// Tell the mesh that a step is done.
     Acknowledge(Acknowledgement),
 }
 
-/// That a step of a move is done.
+/// The acknowledgement of one step of a move.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Acknowledgement {
-    /// Which shard.
+    /// The shard.
     pub shard: ShardKey,
-    /// Which move.
+    /// The revision at which the move began.
     pub begun: u64,
-    /// Which step.
+    /// The completed step.
     pub step: Step,
     /// The shard's token.
     pub token: Token,
-    /// It cannot be done.
+    /// True if the step failed.
     pub failed: bool,
 }

@@ -1,24 +1,28 @@
-//! The data-plane side of shard ownership: what a peer does so that no two serve one shard.
+//! The data-plane side of shard ownership, which ensures that no two peers serve one shard.
 //!
-//! [`Peer`] sends heartbeats, follows which shards are its own, and calls the program's [`Duty`] when a shard is to be
-//! prepared, served or given up. The rules are those of the pure [`core`]: a shard is served while the peer owns it in its own
-//! view, its lease has not run out (counted on this machine's clock from when the heartbeat was *sent*), and, after the lease
-//! had lapsed, once the view is as late as the mesh says it has to be. View and lease have to be of the latest epoch that was
-//! seen in any response. After an emergency failover or a restore, the peer requests both again and serves under the new token.
-//! A planned failover keeps the epoch, so it stops no shard.
+//! [`Peer`] sends heartbeats and watches its own shards. It calls the program's [`Duty`] to prepare, start or stop a
+//! shard. The pure [`core`] serves a shard only while all of these hold:
+//!
+//! - The peer owns the shard in its own view.
+//! - Its lease has not expired, counted on this machine's clock from when the heartbeat was *sent*.
+//! - After an expired lease, the view has reached the revision that the mesh requires.
+//! - The view and the lease are from the latest epoch seen in any response.
+//!
+//! After an emergency failover or a restore, the peer requests both again and serves under the new token. A planned
+//! failover keeps the epoch, so it stops no shard.
 //!
 //! In a namespace with affinity ownership, two peers may serve one shard: the owner keeps serving without a lease, and
 //! [`Claim::believed`] is then true.
 //!
 //! [`Peer::join`] registers the process itself and returns a [`Member`]. [`Peer::new`] is for peers that an operator registered.
 //!
-//! Time is the machine's monotonic clock: setting the wall clock changes nothing. A machine that sleeps, or a virtual one that
-//! is paused, may not count the while; then tokens alone keep what it does late from counting.
+//! Time comes from the machine's monotonic clock, so setting the wall clock has no effect. A suspended machine or
+//! paused VM may not count the pause. Only fencing tokens then protect against its late writes.
 //!
-//! A program serves a request for a shard only while [`Serving::token`] answers one, and sends that token with every write
-//! to whatever keeps the data, which refuses lesser ones: work that a stalled process finishes late is caught there.
+//! A program serves a request for a shard only while [`Serving::token`] returns a token. It sends that token with every
+//! write to the data store, which rejects lower tokens. That catches late writes from a stalled process.
 //!
-//! It deliberately does not own: what it means to serve.
+//! This module must not contain the application's serving logic.
 
 mod callbacks;
 pub mod core;
@@ -44,14 +48,14 @@ pub use wire::{ClientWire, Wire};
 /// The default of [`Peer::stop_within`].
 const STOP_WITHIN: Duration = Duration::from_secs(25);
 
-/// What the program does with its shards. Calls for one shard come one after the other, so a `prepare` that takes long, of use or
-/// not, holds up whatever comes next for its shard; those for different shards may run beside each other.
+/// The program's callbacks for its shards. Calls for one shard run in sequence, so a slow `prepare` delays the next
+/// call for that shard, even if it was abandoned. Calls for different shards may run concurrently.
 ///
 /// A `prepare` that panics counts as one that failed. If `abandon` or `start` panics, a registered peer ends: it serves until its
 /// lease runs out. A [`Member`] isolates the calls and limits their time: see [`Join::duty`] and [`Join::callback_timeout`].
 pub trait Duty: Send + Sync + 'static {
-    /// Gets ready to serve a shard that is about to come, such as by reading its data. `Err` gives the move up: the shard
-    /// stays where it is.
+    /// Prepares to serve an incoming shard, for example by loading its data. `Err` cancels the move, and the shard
+    /// stays with its owner.
     fn prepare(&self, shard: &ShardKey) -> BoxFuture<'static, Result<(), String>>;
 
     /// Prepares a shard with the help of its present owner, for example by copying warm state from the owner's endpoints.
@@ -63,18 +67,18 @@ pub trait Duty: Send + Sync + 'static {
         self.prepare(shard)
     }
 
-    /// The shard does not come after all: what was prepared is of no use. Where `prepare` has not ended yet, whatever it comes to
-    /// is of no use either.
+    /// Discards the preparation of a shard whose move was cancelled. If `prepare` is still running, its result is not
+    /// needed either.
     fn abandon(&self, shard: &ShardKey);
 
-    /// The shard is served from now on, under this token.
+    /// Starts serving the shard under this token.
     fn start(&self, shard: &ShardKey, token: Token);
 
-    /// The shard is not served any more: requests are refused from now on, as [`Serving::token`] has none. Resolves when
-    /// work that was begun has ended. In a planned move the next owner begins only then.
+    /// Stops serving the shard. [`Serving::token`] already returns `None` for it. The future resolves when work in
+    /// progress has ended. In a planned move, the next owner starts only then.
     ///
-    /// Where it panics, nobody knows whether that work has ended, and the mesh is not told that it has: a planned move waits for
-    /// its deadline, is given up, and the shard is started here again.
+    /// If it panics, that work may still be running, so the stop is not reported to the mesh. A planned move then times
+    /// out and is cancelled, and the shard is started here again.
     fn stop(&self, shard: &ShardKey, token: Token, why: Why) -> BoxFuture<'static, ()>;
 
     /// Called once if a [`Member`] ends with an error, which [`Member::wait`] then returns. It serves no shards any more.
@@ -83,17 +87,17 @@ pub trait Duty: Send + Sync + 'static {
     }
 }
 
-/// What the peer says of itself with every heartbeat.
+/// The data that the peer reports with every heartbeat.
 #[derive(Debug, Clone, Default)]
 pub struct Report {
-    /// How it is.
+    /// The peer's condition.
     pub condition: Condition,
     /// The load that it can carry, in its own unit. If 0, [`Serving::record`] supplies a default.
     pub capacity: u64,
     /// The load that it carries. If 0, it is the cost per second from [`Serving::record`].
     pub load: u64,
-    /// Other figures; at most 32, of names of at most 64 bytes.
-    /// The rebalancer reads `latency_p99_us`, `errors_permille` and `backlog`.
+    /// Other figures: at most 32, with names of at most 64 bytes. The rebalancer reads `latency_p99_us`,
+    /// `errors_permille` and `backlog`.
     pub telemetry: BTreeMap<String, u64>,
 }
 
@@ -107,7 +111,7 @@ pub struct Report {
 ///
 /// let peer = Peer::new(client, "edge-7", Arc::new(duty));
 /// let serving = peer.serving();
-/// // With every request: is `serving.token(&shard)` there? Then serve, and send it with every write.
+/// // Serve a request only if `serving.token(&shard)` returns a token, and send it with every write.
 /// tokio::spawn(peer.run(async { tokio::signal::ctrl_c().await.unwrap_or_default() }));
 /// # }
 /// ```
@@ -147,7 +151,7 @@ impl Peer {
         Self::over(Arc::new(ClientWire::new(client)), id, duty)
     }
 
-    /// The same over something else than a client: for simulations.
+    /// Creates a peer on a custom [`Wire`] instead of a client, for simulations.
     pub fn over(wire: Arc<dyn Wire>, id: &str, duty: Arc<dyn Duty>) -> Self {
         Self {
             id: id.to_owned(),
@@ -160,7 +164,7 @@ impl Peer {
         }
     }
 
-    /// Asks `report` with every heartbeat; it must not block.
+    /// Calls `report` for every heartbeat; it must not block.
     #[must_use]
     pub fn reports(mut self, report: impl Fn() -> Report + Send + Sync + 'static) -> Self {
         self.report = Arc::new(report);
@@ -184,7 +188,7 @@ impl Peer {
         self
     }
 
-    /// What it may serve, to be asked with every request.
+    /// Returns the handle that request handlers consult for every request.
     pub fn serving(&self) -> Serving {
         self.serving.clone()
     }

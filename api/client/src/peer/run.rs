@@ -1,4 +1,4 @@
-//! The task that carries out what the core says.
+//! The task that executes the core's actions.
 
 use std::{
     collections::HashMap,
@@ -28,17 +28,17 @@ use crate::{
     shards::{Heard, Known, Update},
 };
 
-/// Acknowledgements on their way at once.
+/// Maximum number of acknowledgements in flight.
 const ACKS_MAX: usize = 16;
-/// Shards that are prepared at once; more wait their turn.
+/// Maximum number of concurrent preparations. Further ones wait.
 const PREPARING_MAX: usize = 64;
-/// The pause before a watch is begun again that ended.
+/// The delay before an ended watch is restarted.
 const PAUSE: Duration = Duration::from_millis(500);
-/// How long a peer that stops, and whose work has ended, tries to say so to a mesh that does not answer.
-const FAREWELL: Duration = Duration::from_secs(2);
+/// Maximum time for which an idle, leaving peer tries to notify an unresponsive mesh.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time that `Duty::stop` gets after a hand-over of any length, unless `stop_within` is shorter.
 const STOP_GRACE: Duration = Duration::from_secs(10);
-/// The longest lease or pause that is believed: a day.
+/// The cap on a lease or heartbeat interval from the mesh: one day.
 pub(super) const PERIOD_MAX: Duration = Duration::from_secs(86_400);
 
 /// A member's first contact with the mesh after a join.
@@ -107,8 +107,8 @@ pub(super) async fn run(
             () = &mut abort, if !leaving => running.on(Event::Leave),
             () = sleep_until(exit) => break,
             next = running.heard.recv(), if running.again.is_none() => match next {
-                Some(next) => running.hear(next),
-                // Not while a node can be asked; were it so, nothing would be heard any more.
+                Some(next) => running.on_watch_event(next),
+                // This should not happen while a node is reachable. Restart the watch, or no update would ever arrive.
                 None => running.again = Some(Instant::now() + PAUSE),
             },
             () = sleep_until(running.again) => running.follow(running.core.known().clone()),
@@ -130,24 +130,24 @@ pub(super) async fn run(
 fn exit_deadline(end: Instant, grace_end: Instant, idle_since: Option<Instant>) -> Instant {
     match idle_since {
         None => end.max(grace_end),
-        Some(since) if since <= end => end.min(since + FAREWELL),
-        Some(since) => grace_end.min(since + FAREWELL),
+        Some(since) if since <= end => end.min(since + LEAVE_TIMEOUT),
+        Some(since) => grace_end.min(since + LEAVE_TIMEOUT),
     }
 }
 
 struct Running {
     peer: Peer,
     core: Core,
-    /// The watch that runs.
+    /// The events of the current watch.
     heard: mpsc::Receiver<Heard>,
-    /// When to begin another, where it ended.
+    /// The time at which to restart the watch, if it has ended.
     again: Option<Instant>,
     began: Instant,
-    /// What is under way; each answers what came of it.
+    /// Running tasks. Each returns its result as an event.
     work: JoinSet<Event>,
     acks: Arc<Semaphore>,
     preparations: Arc<Semaphore>,
-    /// Set where one that waits for its turn is of no use any more.
+    /// A flag per preparation, set if it is abandoned while it waits for a permit.
     preparing: HashMap<ShardKey, Arc<AtomicBool>>,
     is_member: bool,
     contact: watch::Sender<Contact>,
@@ -183,19 +183,19 @@ impl Running {
         self.on(if hands_over { Event::HandOver } else { Event::Leave });
     }
 
-    /// Begins a watch in place of the one that runs.
+    /// Replaces the current watch with a new one.
     fn follow(&mut self, known: Known) {
         self.heard = follow(&self.peer, known);
         self.again = None;
     }
 
-    fn hear(&mut self, heard: Heard) {
+    fn on_watch_event(&mut self, heard: Heard) {
         match heard {
             Heard::Update { update, .. } => self.on(Event::View(update)),
             Heard::Begun { mesh, epoch } => self.on(Event::Begun { mesh, epoch }),
-            Heard::Older(why) => tracing::info!(peer = self.peer.id, why, "a node is behind what is known"),
+            Heard::Older(why) => tracing::info!(peer = self.peer.id, why, "node is behind the peer's view; trying another"),
             Heard::Broken(error) => {
-                tracing::info!(peer = self.peer.id, %error, "the watch on the peer's shards broke off");
+                tracing::info!(peer = self.peer.id, %error, "shard watch interrupted");
                 self.contact.send_modify(|contact| contact.last_error = Some(error));
             }
         }
@@ -204,8 +204,8 @@ impl Running {
     fn done(&mut self, done: Option<Result<Event, tokio::task::JoinError>>) {
         match done {
             Some(Ok(event)) => self.on(event),
-            // The program's own calls do not get here: what they panic with is told by their tasks.
-            Some(Err(error)) => tracing::error!(peer = self.peer.id, %error, "a task of the peer did not end"),
+            // Panics in the program's callbacks do not get here, because their tasks catch them.
+            Some(Err(error)) => tracing::error!(peer = self.peer.id, %error, "peer task failed"),
             None => {}
         }
     }
@@ -257,14 +257,14 @@ impl Running {
     }
 
     fn prepare(&mut self, shard: ShardKey, begun: u64) {
-        let (callbacks, places) = (Arc::clone(&self.peer.callbacks), Arc::clone(&self.preparations));
+        let (callbacks, permits) = (Arc::clone(&self.peer.callbacks), Arc::clone(&self.preparations));
         let owner = self.core.source(&shard).cloned();
         let abandoned = Arc::new(AtomicBool::new(false));
         self.preparing.insert(shard.clone(), Arc::clone(&abandoned));
         self.work.spawn(async move {
-            let _place = places.acquire_owned().await;
+            let _permit = permits.acquire_owned().await;
             if abandoned.load(Ordering::Acquire) {
-                // While it waited. The program was told already that it is of no use.
+                // Abandoned while it waited for a permit. The program's `abandon` was already called.
                 return Event::Prepared {
                     shard,
                     begun,
@@ -273,7 +273,7 @@ impl Running {
             }
             let result = callbacks.prepare(&shard, owner).await;
             if let Err(why) = &result {
-                tracing::warn!(%shard, why, "the shard cannot be prepared; its move is given up");
+                tracing::warn!(%shard, why, "cannot prepare the shard; cancelling its move");
             }
             let ready = result.is_ok();
             Event::Prepared { shard, begun, ready }
@@ -306,7 +306,7 @@ impl Running {
             ..HeartbeatRequest::default()
         };
         self.peer.serving.fill_load(&mut request);
-        // Before anything of it is sent: retries are part of it.
+        // Read the clock before sending, so that retries count against the lease.
         let sent = self.began.elapsed();
         let answer = self.peer.wire.heartbeat(request);
         let (peer, contact) = (self.peer.id.clone(), self.contact.clone());
@@ -325,7 +325,7 @@ impl Running {
                     Event::HandOverUnsupported
                 }
                 Err(error) => {
-                    tracing::info!(peer, %error, "a heartbeat was not answered");
+                    tracing::info!(peer, %error, "heartbeat failed");
                     contact.send_modify(|contact| contact.last_error = Some(error.clone()));
                     if is_refusal(&error) {
                         Event::Refused
@@ -354,14 +354,15 @@ impl Running {
             failed,
             ..AcknowledgeMoveRequest::default()
         };
-        let (wire, places): (Arc<dyn Wire>, _) = (Arc::clone(&self.peer.wire), Arc::clone(&self.acks));
+        let (wire, permits): (Arc<dyn Wire>, _) = (Arc::clone(&self.peer.wire), Arc::clone(&self.acks));
         self.work.spawn(async move {
-            let _place = places.acquire_owned().await;
+            let _permit = permits.acquire_owned().await;
             let done = match wire.acknowledge(request).await {
                 Ok(()) => true,
                 Err(error) => {
-                    tracing::info!(%shard, begun, %error, "an acknowledgement was not taken");
-                    // A move that is over, or waits for another: the view will say so.
+                    tracing::info!(%shard, begun, %error, "move acknowledgement failed");
+                    // A final rejection means that the move has ended or waits for another step. The view will show
+                    // that.
                     !error.retryable() && !error.outcome_unknown()
                 }
             };
@@ -375,7 +376,7 @@ impl Running {
     }
 }
 
-/// The peer's own shards, as a watch of its own brings them.
+/// Starts a watch on the peer's own shards.
 fn follow(peer: &Peer, known: Known) -> mpsc::Receiver<Heard> {
     let request = WatchShardsRequest {
         peer: peer.id.clone(),
@@ -391,7 +392,7 @@ async fn sleep_until(at: Option<Instant>) {
     }
 }
 
-/// Whether the mesh says no to this peer for good, rather than not answering.
+/// Returns true if the mesh rejects this peer permanently, as opposed to not responding.
 fn is_refusal(error: &Error) -> bool {
     matches!(
         error.code(),

@@ -1,4 +1,4 @@
-//! The peer's rules, one by one; stories in which everything may be late or lost are in [`story`].
+//! Tests of the peer's rules, one by one. Random scenarios with delays and losses are in [`story`].
 
 mod epochs;
 mod fake_mesh;
@@ -105,7 +105,7 @@ fn token(epoch: u64) -> Token {
     }
 }
 
-/// The peer `a`, serving its shard since second 1.
+/// Returns peer `a`, which has served its shard since second 1.
 fn serving() -> Core {
     let mut core = Core::new("a");
     assert!(matches!(
@@ -148,11 +148,11 @@ fn the_lease_counts_from_when_the_heartbeat_was_sent() {
 }
 
 #[test]
-fn after_a_lapse_the_view_has_to_be_as_late_as_the_mesh_says() {
+fn after_lease_expiry_the_view_must_reach_the_required_revision() {
     let mut core = serving();
     core.on(s(10), Event::Tick);
     core.on(s(10), Event::Stopped { shard: key() });
-    // Seen at revision 5; meanwhile it was another's, which this view does not know yet.
+    // The view is at revision 5 and does not know yet that another peer owned the shard meanwhile.
     let actions = core.on(s(30), answered(s(29), LEASE, 8));
     assert!(matches!(actions[..], [Action::Beat { .. }]), "{actions:?}");
     assert_eq!(core.on(s(30), is(7, shard("b", 2))), []);
@@ -174,7 +174,7 @@ fn a_lease_that_was_renewed_in_time_asks_for_no_later_view() {
         }]
     );
     assert!(core.serving().contains_key(&key()));
-    // A late answer of an earlier heartbeat takes nothing back.
+    // A late response to an earlier heartbeat does not shorten the lease.
     core.on(s(2), answered(s(0), LEASE, 900));
     assert_eq!(core.lease_until(), Some(s(11)));
 }
@@ -200,7 +200,7 @@ fn a_move_is_prepared_stopped_and_acknowledged_once() {
     target.on(s(1), answered(s(0), LEASE, 5));
 
     let preparing = moving("a", 1, "b", Step::Preparing, 6);
-    assert_eq!(source.on(s(2), is(6, preparing.clone())), [], "it goes on serving");
+    assert_eq!(source.on(s(2), is(6, preparing.clone())), [], "it keeps serving");
     let prepare = Action::Prepare { shard: key(), begun: 6 };
     assert_eq!(target.on(s(2), is(6, preparing)), [prepare]);
     let ready = Event::Prepared {
@@ -252,7 +252,7 @@ fn a_move_is_prepared_stopped_and_acknowledged_once() {
 }
 
 #[test]
-fn a_move_that_is_given_up_leaves_the_shard_served_and_nothing_prepared() {
+fn cancelled_move_leaves_the_shard_served_and_nothing_prepared() {
     let (mut source, mut target) = (serving(), Core::new("b"));
     target.on(s(0), Event::Tick);
     target.on(s(0), begun(1));
@@ -287,7 +287,7 @@ fn a_move_that_is_given_up_leaves_the_shard_served_and_nothing_prepared() {
     assert_eq!(
         source.on(s(1), is(8, shard("a", 1))),
         [],
-        "not before what was begun has ended"
+        "not before its work has ended"
     );
     let start = Action::Start {
         shard: key(),
@@ -307,7 +307,7 @@ fn a_stop_that_failed_is_not_acknowledged_and_the_shard_is_served_again() {
     };
     assert_eq!(core.on(s(2), is(6, stopping(6))), std::slice::from_ref(&stop));
     let failed = Event::StopFailed { shard: key() };
-    assert_eq!(core.on(s(2), failed), [], "nobody knows whether its work has ended");
+    assert_eq!(core.on(s(2), failed), [], "its work may still be running");
     let start = Action::Start {
         shard: key(),
         token: token(1),
@@ -315,7 +315,7 @@ fn a_stop_that_failed_is_not_acknowledged_and_the_shard_is_served_again() {
     assert_eq!(
         core.on(s(3), is(7, shard("a", 1))),
         [start],
-        "the mesh gave the move up"
+        "the mesh cancelled the move"
     );
     assert_eq!(core.on(s(3), is(8, stopping(8))), [stop]);
     let actions = core.on(s(3), Event::Stopped { shard: key() });
@@ -323,7 +323,7 @@ fn a_stop_that_failed_is_not_acknowledged_and_the_shard_is_served_again() {
 }
 
 #[test]
-fn who_leaves_serves_nothing_and_says_so() {
+fn leaving_peer_stops_serving_and_announces_it() {
     let mut core = serving();
     let stop = Action::Stop {
         shard: key(),
@@ -343,7 +343,7 @@ fn who_leaves_serves_nothing_and_says_so() {
     assert!(!core.is_idle());
     core.on(s(2), Event::Stopped { shard: key() });
     assert!(core.is_idle());
-    // What was sent before says nothing of it, and what was lost is said again.
+    // A response to an earlier heartbeat does not acknowledge the departure, and a lost one is retried.
     core.on(s(2), answered(s(1), LEASE, 5));
     assert!(!core.has_said_all());
     core.on(s(3), Event::Unanswered);
@@ -355,7 +355,7 @@ fn who_leaves_serves_nothing_and_says_so() {
 }
 
 #[test]
-fn who_leaves_in_the_middle_of_a_move_says_that_it_has_stopped() {
+fn peer_leaving_during_a_move_acknowledges_its_stop() {
     let mut core = serving();
     core.on(s(2), Event::Leave);
     core.on(s(2), answered(s(2), Duration::ZERO, 5));
@@ -397,19 +397,19 @@ fn a_shard_is_prepared_once_at_a_time_and_not_while_it_is_stopped() {
     core.on(s(0), whole(5, vec![shard("a", 1)]));
     let coming = |begun| moving("a", 1, "b", Step::Preparing, begun);
     assert_eq!(prepares(&core.on(s(1), is(6, coming(6)))), [6]);
-    // The move takes too long, and is tried again while the first preparation still runs.
+    // The move times out, and is retried while the first preparation still runs.
     core.on(s(2), is(7, shard("a", 1)));
     assert!(prepares(&core.on(s(3), is(8, coming(8)))).is_empty());
     let actions = core.on(s(4), prepared(6, true));
     assert_eq!(prepares(&actions), [8]);
     assert!(
         !actions.iter().any(|action| matches!(action, Action::Acknowledge(_))),
-        "it is not of this move"
+        "the preparation belongs to an earlier move"
     );
     let actions = core.on(s(5), prepared(8, true));
     assert!(matches!(actions[..], [Action::Acknowledge(_)]), "{actions:?}");
 
-    // It serves, loses the shard, and is to have it again before its work has ended.
+    // The peer loses the shard, and the shard moves back before its work has ended.
     let mut core = serving();
     core.on(s(2), is(6, shard("b", 2)));
     let back = moving("b", 2, "a", Step::Preparing, 7);

@@ -1,4 +1,4 @@
-//! How a peer speaks with the mesh.
+//! The transport between a peer and the mesh.
 
 use std::time::Duration;
 
@@ -11,29 +11,29 @@ use crate::{
     shards::{Heard, Known, Start, follow},
 };
 
-/// How long one heartbeat is tried: what is answered later has lost much of its lease.
+/// Timeout of one heartbeat, including retries. A later response has already used up much of its lease.
 const BEAT_WITHIN: Duration = Duration::from_secs(2);
-/// How long one node may take with it, before another is asked.
+/// Timeout per node, after which the heartbeat goes to another.
 const BEAT_ATTEMPT: Duration = Duration::from_secs(1);
 
-/// What a peer hears and says. [`ClientWire`] is the real one.
+/// The calls that a peer makes to the mesh. [`ClientWire`] is the production implementation.
 pub trait Wire: Send + Sync + 'static {
     /// Sends a heartbeat.
     fn heartbeat(&self, request: HeartbeatRequest) -> BoxFuture<'static, Result<HeartbeatResponse>>;
-    /// Says that a step of a move is done.
+    /// Reports that a step of a move is done.
     fn acknowledge(&self, request: AcknowledgeMoveRequest) -> BoxFuture<'static, Result<()>>;
-    /// Follows the shards that the request selects, beginning with all of them; ends when the receiver is dropped. A node that
-    /// shows the mesh that is known at an earlier epoch is not listened to.
+    /// Watches the shards that the request selects, starting with a snapshot, until the receiver is dropped. Ignores
+    /// nodes that show the `known` mesh at an earlier epoch.
     fn follow(&self, request: WatchShardsRequest, known: Known) -> mpsc::Receiver<Heard>;
 }
 
-/// Over a client of the mesh.
+/// A [`Wire`] that uses a [`Client`].
 pub struct ClientWire {
     client: Client,
 }
 
 impl ClientWire {
-    /// With the peer's own credential.
+    /// Wraps a client that has the peer's own credential.
     pub fn new(client: Client) -> Self {
         Self { client }
     }

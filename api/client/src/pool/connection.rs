@@ -1,4 +1,4 @@
-//! One connection, HTTP/2 or HTTP/3, as gRPC wants it.
+//! One HTTP/2 or HTTP/3 connection, as a service for gRPC.
 
 use std::{
     pin::Pin,
@@ -24,7 +24,7 @@ use crate::{
     connect::{BoxStream, ConnectError, Stage, root_cause},
 };
 
-/// Requests in flight on one connection at most; more wait their turn.
+/// Maximum number of requests in flight per connection. Further ones wait.
 const IN_FLIGHT_MAX: usize = 1_024;
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -38,7 +38,7 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 pub(crate) struct Connection {
     wire: Wire,
     pub(crate) origin: http::Uri,
-    /// Why it is not HTTP/3, where that was wanted.
+    /// The reason for falling back from HTTP/3, if it was tried.
     pub(crate) downgrade: Option<Downgrade>,
     permits: Arc<Semaphore>,
 }
@@ -53,7 +53,7 @@ enum Wire {
 }
 
 impl Connection {
-    /// Begins HTTP/2 on a stream.
+    /// Performs the HTTP/2 handshake on a stream.
     pub(crate) async fn h2(
         endpoint: &Endpoint,
         stream: BoxStream,
@@ -70,7 +70,7 @@ impl Connection {
             .map_err(|error| ConnectError::new(Stage::Http, &error))?;
         let ended = Arc::new(Mutex::new(None));
         let note = Arc::clone(&ended);
-        // Ends by itself: when the last handle is dropped, or when the connection breaks.
+        // The task ends when the last handle is dropped or the connection breaks.
         tokio::spawn(async move {
             let why = match driver.await {
                 Ok(()) => "the server closed the connection".to_owned(),
@@ -81,7 +81,7 @@ impl Connection {
         Self::new(endpoint, Wire::H2 { send, ended }, downgrade)
     }
 
-    /// HTTP/3 on a QUIC connection.
+    /// Wraps a QUIC connection for HTTP/3.
     pub(crate) fn h3(endpoint: &Endpoint, dialled: Dialled) -> Result<Self, ConnectError> {
         Self::new(endpoint, Wire::H3(dialled), None)
     }
@@ -101,7 +101,7 @@ impl Connection {
         })
     }
 
-    /// Whether requests can be sent on it, as far as is known.
+    /// Returns true unless the connection is known to be closed.
     pub(crate) fn is_alive(&self) -> bool {
         match &self.wire {
             Wire::H2 { send, .. } => !send.is_closed(),
@@ -117,7 +117,7 @@ impl Connection {
         }
     }
 
-    /// What came over UDP so far; none over TCP, which the system watches over.
+    /// Returns the number of UDP datagrams received, or `None` for TCP, which the operating system monitors.
     pub(crate) fn heard(&self) -> Option<u64> {
         match &self.wire {
             Wire::H2 { .. } => None,
@@ -125,7 +125,7 @@ impl Connection {
         }
     }
 
-    /// Whether it was over UDP and ended because nothing was heard any more: TCP may do better.
+    /// Returns true if a QUIC connection ended by idle timeout, in which case TCP may work.
     pub(crate) fn fell_silent(&self) -> bool {
         match &self.wire {
             Wire::H2 { .. } => false,
@@ -133,7 +133,8 @@ impl Connection {
         }
     }
 
-    /// Why the connection ended, where it did; waits a moment, for the reason arrives beside the failed request.
+    /// Returns why the connection ended, if it did. Waits briefly, because the reason may arrive after the request's
+    /// failure.
     pub(crate) async fn why_ended(&self) -> Option<String> {
         for _ in 0..10 {
             let (why, alive) = match &self.wire {
@@ -160,7 +161,7 @@ impl tower::Service<http::Request<Body>> for Connection {
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
         match &mut self.wire {
             Wire::H2 { send, .. } => send.poll_ready(cx).map_err(Into::into),
-            // Waits for its turn with the request itself.
+            // `call` waits for a free stream itself.
             Wire::H3(_) => Poll::Ready(Ok(())),
         }
     }
@@ -189,7 +190,7 @@ impl tower::Service<http::Request<Body>> for Connection {
     }
 }
 
-/// The body of an answer.
+/// The body of a response.
 pub(crate) enum Incoming {
     H2(hyper::body::Incoming),
     H3(Box<api_quic::Body>),
@@ -223,8 +224,8 @@ impl HttpBody for Incoming {
     }
 }
 
-/// What gRPC makes of HTTP/3's errors, as it does of HTTP/2's by itself (RST_STREAM and GOAWAY in gRPC's own mapping).
-/// The error stays with it as the source.
+/// Maps an HTTP/3 error to a gRPC status, following gRPC's mapping of `RST_STREAM` and `GOAWAY` in HTTP/2. Keeps the
+/// error as the source.
 fn status(error: api_quic::Error) -> Status {
     use api_quic::{Error, h3::error::Code as H3};
     let code = match &error {

@@ -5,14 +5,14 @@ use futures::{FutureExt as _, future::BoxFuture};
 use super::*;
 use crate::connect::{BoxStream, QuicError};
 
-/// Connects to nobody: whatever is sent is taken and never answered, over TCP at once. Over UDP it goes as `udp` says.
-struct Nobody {
+/// A fake connector. TCP connects at once and never responds, and `udp` scripts the result of QUIC.
+struct FakeConnector {
     udp: fn() -> BoxFuture<'static, Result<api_quic::Dialled, QuicError>>,
     tried: AtomicU32,
     far: Mutex<Vec<tokio::io::DuplexStream>>,
 }
 
-impl Connect for Nobody {
+impl Connect for FakeConnector {
     fn connect(&self, _: &Endpoint) -> BoxFuture<'static, Result<BoxStream, ConnectError>> {
         let (near, far) = tokio::io::duplex(1 << 20);
         self.far.lock().push(far);
@@ -28,14 +28,14 @@ impl Connect for Nobody {
 fn pool(
     transport: Transport,
     udp: fn() -> BoxFuture<'static, Result<api_quic::Dialled, QuicError>>,
-) -> (Arc<Nobody>, Pool) {
-    let nobody = Arc::new(Nobody {
+) -> (Arc<FakeConnector>, Pool) {
+    let fake = Arc::new(FakeConnector {
         udp,
         tried: AtomicU32::new(0),
         far: Mutex::default(),
     });
-    let connector: Arc<dyn Connect> = nobody.clone();
-    (nobody, Pool::new(connector, transport))
+    let connector: Arc<dyn Connect> = fake.clone();
+    (fake, Pool::new(connector, transport))
 }
 
 fn blocked() -> BoxFuture<'static, Result<api_quic::Dialled, QuicError>> {
@@ -57,7 +57,7 @@ fn node(port: u16) -> Endpoint {
         .unwrap_or_else(|error| panic!("{error}"))
 }
 
-/// How long it took to get a connection, and why it was not HTTP/3.
+/// Returns the time taken to get a connection, and its downgrade reason.
 async fn get(pool: &Pool, port: u16) -> (Duration, Option<Downgrade>) {
     let begun = Instant::now();
     let connection = pool.get(&node(port), begun + Duration::from_secs(2)).await;
@@ -71,17 +71,17 @@ const TIMEOUT: Option<Downgrade> = Some(Downgrade::Timeout);
 
 #[tokio::test(start_paused = true)]
 async fn blocked_udp_is_paid_for_once() {
-    let (nobody, pool) = pool(Transport::Auto, blocked);
-    let tried = || nobody.tried.load(Ordering::Relaxed);
+    let (fake, pool) = pool(Transport::Auto, blocked);
+    let tried = || fake.tried.load(Ordering::Relaxed);
     assert_eq!(get(&pool, 1).await, (MS(240), TIMEOUT));
     assert_eq!((get(&pool, 1).await, tried()), ((MS(0), TIMEOUT), 1));
-    // The other nodes are given less, and the connection that breaks is made anew at once.
+    // Other nodes get a shorter timeout, and a broken connection is reopened without a race.
     assert_eq!((get(&pool, 2).await, tried()), ((MS(15), TIMEOUT), 2));
     pool.forget(&node(1));
     assert_eq!((get(&pool, 1).await.1, pool.downgrades().len()), (TIMEOUT, 2));
-    // Later it is tried again, which nobody waits for.
+    // Later, HTTP/3 is retried in the background.
     let before = tried();
-    tokio::time::advance(REMEMBERED + MS(1)).await;
+    tokio::time::advance(FALLBACK_DURATION + MS(1)).await;
     assert_eq!(get(&pool, 1).await, (MS(0), TIMEOUT));
     tokio::time::sleep(IN_BACKGROUND_MAX + MS(1)).await;
     assert_eq!((get(&pool, 1).await, tried()), ((MS(0), TIMEOUT), before + 1));
@@ -89,34 +89,34 @@ async fn blocked_udp_is_paid_for_once() {
 
 #[tokio::test(start_paused = true)]
 async fn a_closed_port_costs_nothing() {
-    let (_nobody, pool) = pool(Transport::Auto, closed);
+    let (_fake, pool) = pool(Transport::Auto, closed);
     let refused = Some(Downgrade::Refused);
     assert_eq!(get(&pool, 1).await, (MS(0), refused));
-    // And says nothing of other nodes.
+    // A closed port does not affect other nodes.
     assert_eq!(get(&pool, 2).await, (MS(0), refused));
     assert!(pool.downgrades().iter().all(|(_, why)| Some(*why) == refused));
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_fell_silent_is_taken_up_over_tcp() {
-    let (nobody, pool) = pool(Transport::Auto, blocked);
+async fn silent_quic_connection_is_replaced_by_tcp() {
+    let (fake, pool) = pool(Transport::Auto, blocked);
     get(&pool, 1).await;
-    tokio::time::advance(REMEMBERED).await;
+    tokio::time::advance(FALLBACK_DURATION).await;
     pool.lost(&node(1));
-    let before = nobody.tried.load(Ordering::Relaxed);
+    let before = fake.tried.load(Ordering::Relaxed);
     assert_eq!(get(&pool, 1).await, (MS(0), Some(Downgrade::Lost)));
-    assert_eq!(nobody.tried.load(Ordering::Relaxed), before);
+    assert_eq!(fake.tried.load(Ordering::Relaxed), before);
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_asked_for_is_all_that_is_tried() {
-    let (nobody, pool_h2) = pool(Transport::H2, blocked);
+async fn explicit_transport_never_falls_back() {
+    let (fake, pool_h2) = pool(Transport::H2, blocked);
     assert_eq!(get(&pool_h2, 1).await, (MS(0), None));
-    assert_eq!(nobody.tried.load(Ordering::Relaxed), 0);
+    assert_eq!(fake.tried.load(Ordering::Relaxed), 0);
 
-    let (nobody, pool_h3) = pool(Transport::H3, closed);
+    let (fake, pool_h3) = pool(Transport::H3, closed);
     let error = pool_h3.get(&node(1), Instant::now() + MS(2_000)).await.err();
     let error = error.map(|error| error.to_string());
     assert_eq!(error.as_deref(), Some("HTTP/3: connection refused"));
-    assert!(nobody.far.lock().is_empty());
+    assert!(fake.far.lock().is_empty());
 }

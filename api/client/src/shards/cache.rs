@@ -1,6 +1,7 @@
-//! The map on disk, for the process that comes next.
+//! The shard map's cache file, from which the next process starts.
 //!
-//! `MKSHARDS`, the format's number, the payload's length, its SHA-256, the payload. Whatever does not read back is refused.
+//! The layout is `MKSHARDS`, the format version, the payload's length, its SHA-256, and the payload. An invalid file is
+//! rejected.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -21,26 +22,26 @@ const MAGIC: &[u8; 8] = b"MKSHARDS";
 /// The version of the file. A test compares it with the table of formats in the state machine.
 pub(super) const VERSION: u32 = 1;
 const HEAD: usize = 8 + 4 + 8 + 32;
-/// More than 200,000 shards take; a file that is larger is none of ours.
+/// Maximum size of the file. It is more than 200,000 shards need, so a larger file is not a shard map.
 const BYTES_MAX: u64 = 256 << 20;
 
-/// What is kept.
+/// The payload of the file.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Saved {
-    /// The mesh that it is of.
+    /// The mesh's id.
     #[prost(string, tag = "1")]
     pub(super) mesh: String,
-    /// The one namespace that it is of; empty where of all.
+    /// The map's namespace; empty for all namespaces.
     #[prost(string, tag = "2")]
     pub(super) namespace: String,
-    /// Where to go on.
+    /// The watch's resume token.
     #[prost(string, tag = "3")]
     pub(super) token: String,
     #[prost(uint64, tag = "4")]
     pub(super) revision: u64,
     #[prost(uint64, tag = "5")]
     pub(super) epoch: u64,
-    /// When a node last said that nothing was left out, in ms since 1970.
+    /// The time at which a node last confirmed that the map is complete, in ms since the Unix epoch.
     #[prost(uint64, tag = "6")]
     pub(super) heard_ms: u64,
     #[prost(message, repeated, tag = "7")]
@@ -80,7 +81,7 @@ struct SavedOwner {
     endpoints: Vec<String>,
 }
 
-/// How many shards a namespace has.
+/// A namespace's shard count.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct SavedCount {
     #[prost(string, tag = "1")]
@@ -92,7 +93,7 @@ pub(super) struct SavedCount {
 }
 
 impl Saved {
-    /// What a view holds.
+    /// Builds the payload from a view.
     pub(super) fn of(view: &View, mesh: &str, namespace: &str, token: &str, heard_ms: u64) -> Self {
         let count = |(namespace, count): (Arc<str>, Count)| SavedCount {
             namespace: namespace.to_string(),
@@ -127,7 +128,7 @@ impl Saved {
         }
     }
 
-    /// The view that it was of.
+    /// Restores the view.
     pub(super) fn view(&self) -> View {
         let mut view = View::restored(self.epoch, self.revision);
         let mut peers = HashMap::new();
@@ -181,20 +182,20 @@ impl Saved {
     }
 
     /// # Errors
-    /// Why it is not what was written.
+    /// A description of the damage.
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, String> {
         let (Some(head), Some(payload)) = (bytes.get(..HEAD), bytes.get(HEAD..)) else {
             return Err(format!("{} bytes are too few", bytes.len()));
         };
         if &head[..8] != MAGIC {
-            return Err("it is no map of shards".to_owned());
+            return Err("it is not a shard map".to_owned());
         }
         let version = head[8..12]
             .iter()
             .fold(0_u64, |sum, byte| (sum << 8) | u64::from(*byte));
         if version != u64::from(VERSION) {
             return Err(format!(
-                "the map of shards has version {version}, and this program reads version {VERSION}: another release wrote it"
+                "the shard map has version {version}, and this program reads version {VERSION}: another release wrote it"
             ));
         }
         let length = head[12..20]
@@ -202,12 +203,12 @@ impl Saved {
             .fold(0_u64, |sum, byte| (sum << 8) | u64::from(*byte));
         if length != payload.len() as u64 {
             return Err(format!(
-                "it should have {length} bytes behind its head, and has {}",
+                "it should have {length} bytes after its header, but has {}",
                 payload.len()
             ));
         }
         if digest(&SHA256, payload).as_ref() != &head[20..HEAD] {
-            return Err("its checksum does not fit: it is damaged".to_owned());
+            return Err("its checksum does not match: it is damaged".to_owned());
         }
         Self::decode_payload(payload).map_err(|error| format!("it cannot be read: {error}"))
     }
@@ -217,26 +218,26 @@ impl Saved {
     }
 }
 
-/// Reads the file; none where there is none.
+/// Reads the file. Returns `None` if it does not exist.
 ///
 /// # Errors
-/// Why it is not used.
+/// The reason why the file is unusable.
 pub(super) fn load(path: &Path) -> Result<Option<Saved>, String> {
-    let told = |error: io::Error| format!("{}: {error}", path.display());
+    let describe = |error: io::Error| format!("{}: {error}", path.display());
     let length = match fs::metadata(path) {
         Ok(file) => file.len(),
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(told(error)),
+        Err(error) => return Err(describe(error)),
     };
     if length > BYTES_MAX {
-        return Err(format!("{}: {length} bytes are no map of shards", path.display()));
+        return Err(format!("{}: {length} bytes are too many for a shard map", path.display()));
     }
-    let bytes = fs::read(path).map_err(told)?;
+    let bytes = fs::read(path).map_err(describe)?;
     let saved = Saved::decode(&bytes).map_err(|why| format!("{}: {why}", path.display()))?;
     Ok(Some(saved))
 }
 
-/// Writes the file whole, or not at all.
+/// Writes the file atomically.
 pub(super) fn store(path: &Path, saved: &Saved) -> io::Result<()> {
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(format!(".{}.new", std::process::id()));

@@ -1,4 +1,4 @@
-//! What the messages of a watch on shards come to, without IO.
+//! Converts the messages of a shard watch into updates, without IO.
 
 use proto::v1::{self, audit_record::record, watch_message};
 
@@ -6,9 +6,9 @@ use proto::v1::{self, audit_record::record, watch_message};
 #[derive(Debug, Clone, PartialEq)]
 #[allow(clippy::large_enum_variant, reason = "nearly all are of the large kind")]
 pub enum Change {
-    /// It is as this says.
+    /// The shard's new state.
     Is(v1::Shard),
-    /// It is not selected any more, or not there any more.
+    /// The shard was deleted, or no longer matches the watch.
     Gone {
         /// Its namespace.
         namespace: String,
@@ -24,54 +24,54 @@ pub enum Change {
     },
 }
 
-/// One step of what is known, to be taken whole.
+/// One update of the map, to be applied atomically.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Update {
-    /// What there is, all of it: what was known before and is not in here is not there.
+    /// A full snapshot. Shards that it does not list no longer exist.
     Whole {
-        /// As of this revision.
+        /// The snapshot's revision.
         revision: u64,
         /// The shards.
         shards: Vec<v1::Shard>,
     },
-    /// Everything that one revision changed.
+    /// All changes of one revision.
     Revision {
-        /// Which.
+        /// The revision.
         revision: u64,
-        /// What it changed.
+        /// Its changes.
         changes: Vec<Change>,
     },
-    /// Nothing up to here was left out.
+    /// The map is complete up to a revision.
     Reached {
-        /// Up to where.
+        /// The revision.
         revision: u64,
     },
 }
 
-/// What is known of a mesh as a whole.
+/// The identity and epoch of a mesh.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Known {
-    /// Its id; empty before it was heard.
+    /// The mesh's id; empty until it is known.
     pub mesh: String,
     /// Its epoch.
     pub epoch: u64,
 }
 
-/// The stream shows the mesh as it was before what is known already.
+/// The error for a stream that is behind the client's state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Older(pub(crate) String);
 
-/// Puts messages together, and refuses those that go back.
+/// Assembles messages into updates, and rejects outdated ones.
 #[derive(Debug, Default)]
 pub(crate) struct Feed {
     known: Known,
     revision: u64,
-    /// What has come of a snapshot that is not whole yet.
+    /// The received part of an incomplete snapshot.
     pieces: Vec<v1::Shard>,
 }
 
 impl Feed {
-    /// Goes on from what is known.
+    /// Resumes from a known state.
     pub(crate) fn from(known: Known, revision: u64) -> Self {
         Self {
             known,
@@ -80,32 +80,32 @@ impl Feed {
         }
     }
 
-    /// The mesh, as far as was heard.
+    /// Returns the mesh's identity and latest epoch.
     pub(crate) fn known(&self) -> &Known {
         &self.known
     }
 
-    /// The stream broke off: a snapshot that was not whole is of no use.
+    /// Discards an incomplete snapshot after the stream broke.
     pub(crate) fn broke(&mut self) {
         self.pieces.clear();
     }
 
-    /// Takes a message. Tokens in what it answers hold the mesh's epoch of now.
+    /// Handles a message. Tokens in the returned update carry the current mesh epoch.
     pub(crate) fn take(&mut self, message: v1::WatchMessage) -> Result<Option<Update>, Older> {
         let revision = message.revision;
         match message.message {
             Some(watch_message::Message::Begun(begun)) => {
                 if !self.known.mesh.is_empty() && begun.mesh != self.known.mesh {
-                    // Epochs and revisions of one mesh say nothing about another's.
+                    // Epochs and revisions of different meshes are not comparable.
                     *self = Self::default();
                 }
                 let known = self.known.epoch;
                 if begun.epoch < known {
-                    let why = format!("node {} is at epoch {}, {known} is known", begun.node, begun.epoch);
+                    let why = format!("node {} is at epoch {}, but epoch {known} is known", begun.node, begun.epoch);
                     return Err(Older(why));
                 }
                 if begun.epoch > known {
-                    // Revisions of another history: lower ones are not older for that.
+                    // A new epoch may have another history, in which lower revisions are not older.
                     (self.known.epoch, self.revision) = (begun.epoch, 0);
                 }
                 self.known.mesh = begun.mesh;
@@ -113,7 +113,7 @@ impl Feed {
             }
             Some(watch_message::Message::Snapshot(snapshot)) => {
                 if revision < self.revision {
-                    let why = format!("a snapshot of revision {revision}, {} is known", self.revision);
+                    let why = format!("the snapshot is at revision {revision}, but revision {} is known", self.revision);
                     return Err(Older(why));
                 }
                 self.pieces.extend(snapshot.items.into_iter().filter_map(shard_of));
@@ -162,7 +162,7 @@ impl Feed {
         Some(Change::Is(shard))
     }
 
-    /// A record has the mesh's epoch of when it changed last; the token's is that of now.
+    /// Raises a token's mesh epoch to the current one. A record carries the epoch of its last change.
     fn put_epoch(&mut self, shard: &mut v1::Shard) {
         if let Some(token) = &mut shard.token {
             self.known.epoch = self.known.epoch.max(token.mesh_epoch);

@@ -1,4 +1,4 @@
-//! A watch on shards in a task of its own, which ends when nobody takes what it brings.
+//! Runs a shard watch in its own task, which ends when the receiver is dropped.
 
 use std::time::Duration;
 
@@ -11,21 +11,21 @@ use crate::{
     watch::{Event, Watch, WatchShards},
 };
 
-/// Steps that may wait to be taken; more of them wait in the connection.
+/// Capacity of the update channel. Further updates wait in the connection.
 const WAITING_MAX: usize = 64;
-/// Pause before the next attempt, where a node cannot be gone on with.
+/// The delay before a failed watch is reopened.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Follows the shards that `request` selects, for as long as somebody takes what comes.
+/// Watches the shards that `request` selects, until the receiver is dropped.
 pub(crate) fn follow(client: Client, request: WatchShardsRequest, start: Start) -> mpsc::Receiver<Heard> {
-    let (tell, heard) = mpsc::channel(WAITING_MAX);
+    let (sender, heard) = mpsc::channel(WAITING_MAX);
     tokio::spawn(async move {
-        let ended = tell.clone();
+        let ended = sender.clone();
         let watching = Following {
             client,
             request,
             cursor: Cursor::new(start),
-            tell,
+            sender,
         };
         tokio::select! {
             _ = watching.run() => {}
@@ -39,7 +39,7 @@ struct Following {
     client: Client,
     request: WatchShardsRequest,
     cursor: Cursor,
-    tell: mpsc::Sender<Heard>,
+    sender: mpsc::Sender<Heard>,
 }
 
 impl Following {
@@ -71,10 +71,10 @@ impl Following {
                 Err(why) => break self.cursor.fail(why),
             };
             for event in events {
-                self.tell.send(event).await.ok()?;
+                self.sender.send(event).await.ok()?;
             }
         };
-        self.tell.send(failure).await.ok()?;
+        self.sender.send(failure).await.ok()?;
         tokio::time::sleep(PAUSE).await;
         Some(())
     }

@@ -1,4 +1,4 @@
-//! A map that is kept: what everybody reads, and the task that keeps it up to date.
+//! The shared state of a shard map, and the handle of the task that updates it.
 
 use std::{
     path::PathBuf,
@@ -25,32 +25,32 @@ use super::{
 };
 use crate::{Client, Error, Result};
 
-/// How long the last write may take.
+/// Timeout of the final write of the cache file.
 const CLOSE_WITHIN: Duration = Duration::from_secs(10);
 
-/// A map, and the task that keeps it.
-pub(super) struct Kept {
+/// A shard map and its background task.
+pub(super) struct MapHandle {
     pub(super) shared: Arc<Shared>,
     task: Mutex<Option<JoinHandle<()>>>,
-    /// Dropped or told: the task ends.
+    /// Ends the task when it is set or dropped.
     stop: watch::Sender<bool>,
 }
 
-/// What the task writes and everybody reads.
+/// State that the task writes and all clones read.
 pub(super) struct Shared {
     pub(super) view: ArcSwap<View>,
-    pub(super) about: Mutex<About>,
-    /// The revision that was reached by word of the mesh; none before.
+    pub(super) about: Mutex<MapStatus>,
+    /// The revision that the mesh has confirmed; `None` before the first confirmation.
     pub(super) reached: watch::Sender<Option<u64>>,
     pub(super) freshness: Freshness,
     /// Signalled if `view` or `about` may have changed.
     pub(super) changed: Notify,
 }
 
-/// What is known of the map itself.
+/// The health of the map's watch and cache file.
 #[derive(Default)]
-pub(super) struct About {
-    /// When a node last said that nothing was left out, by both clocks.
+pub(super) struct MapStatus {
+    /// The time at which a node last confirmed that the map is complete, on the monotonic and the wall clock.
     pub(super) heard: Option<Instant>,
     pub(super) heard_wall_ms: Option<u64>,
     pub(super) confirmed: bool,
@@ -63,7 +63,7 @@ pub(super) struct About {
 }
 
 impl Shared {
-    pub(super) fn new(view: View, about: About) -> Arc<Self> {
+    pub(super) fn new(view: View, about: MapStatus) -> Arc<Self> {
         Arc::new(Self {
             view: ArcSwap::from_pointee(view),
             about: Mutex::new(about),
@@ -74,9 +74,9 @@ impl Shared {
     }
 }
 
-impl Kept {
+impl MapHandle {
     pub(super) async fn start(client: Client, options: Options) -> Arc<Self> {
-        let mut about = About::default();
+        let mut about = MapStatus::default();
         let saved = match &options.cache {
             None => None,
             Some(path) => {
@@ -117,10 +117,10 @@ impl Kept {
         })
     }
 
-    /// A map that nobody keeps.
+    /// Returns a static map without a watch.
     pub(super) fn fixed(view: View) -> Arc<Self> {
         let revision = view.revision();
-        let shared = Shared::new(view, About::default());
+        let shared = Shared::new(view, MapStatus::default());
         shared.reached.send_replace(Some(revision));
         Self::reading(shared)
     }
@@ -168,29 +168,29 @@ impl Kept {
             return Ok(());
         }
         let trouble = self.shared.about.lock().trouble.clone();
-        let why = trouble.unwrap_or_else(|| "no node said so".to_owned());
-        let detail = format!("the map of shards did not reach revision {revision} in time: {why}");
-        Err(Error::deadline(detail, "it goes on trying"))
+        let why = trouble.unwrap_or_else(|| "no node confirmed it".to_owned());
+        let detail = format!("the shard map did not reach revision {revision} in time: {why}");
+        Err(Error::deadline(detail, "the watch keeps retrying"))
     }
 
     pub(super) async fn close(&self) {
         self.stop.send_replace(true);
         let task = self.task.lock().take();
         if let Some(task) = task {
-            // It has nothing to answer but that it ended.
+            // The task returns nothing.
             let _ = tokio::time::timeout(CLOSE_WITHIN, task).await;
         }
     }
 }
 
-/// Reads the file of an earlier process, where it is whole and of the same namespace.
-async fn read(path: PathBuf, namespace: &str, about: &mut About) -> Option<Saved> {
+/// Reads the cache file of an earlier process, if it is intact and for the same namespace.
+async fn read(path: PathBuf, namespace: &str, about: &mut MapStatus) -> Option<Saved> {
     let read = tokio::task::spawn_blocking(move || cache::load(&path)).await;
     match read {
         Ok(Ok(Some(saved))) if saved.namespace == namespace => return Some(saved),
         Ok(Ok(Some(saved))) => {
             about.cache_refused = Some(format!(
-                "it is of namespace {:?}, not of {namespace:?}",
+                "it is for namespace {:?}, not {namespace:?}",
                 saved.namespace
             ));
         }
@@ -201,7 +201,7 @@ async fn read(path: PathBuf, namespace: &str, about: &mut About) -> Option<Saved
     None
 }
 
-/// The wall clock, in ms since 1970.
+/// Returns the wall-clock time, in ms since the Unix epoch.
 pub(super) fn wall_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)

@@ -1,6 +1,6 @@
-//! The task that keeps a map: takes what the watch brings, asks how many shards a namespace has, writes the file.
+//! The task that updates a shard map: it applies watch events, fetches shard counts and writes the cache file.
 //!
-//! It waits for none of that: a disk that hangs and a node that is slow to answer keep no update from the map.
+//! Fetches and writes run in their own tasks, so a hung disk or a slow node never delays an update.
 
 use std::{io, path::Path, sync::Arc, time::Duration};
 
@@ -23,20 +23,20 @@ use crate::{Client, Error, Result};
 
 /// The shortest time between two writes of the file.
 pub(super) const WRITE_EVERY: Duration = Duration::from_secs(1);
-/// The same while nothing changes but how far the map is known to be whole.
+/// The interval between writes while only the confirmed revision advances.
 pub(super) const WRITE_IDLE_EVERY: Duration = Duration::from_secs(60);
-/// How soon namespaces are asked for again that could not be counted.
+/// The delay before failed shard count requests are retried.
 const ASK_EVERY: Duration = Duration::from_millis(500);
 
-/// What the keeper needs beside the watch. All of it may take long.
-pub(super) trait Outside: Send + Sync + 'static {
-    /// Asks how many shards a namespace has.
+/// The keeper's IO other than the watch. Every call may be slow.
+pub(super) trait KeeperIo: Send + Sync + 'static {
+    /// Fetches a namespace's shard count.
     fn count(&self, namespace: &str) -> BoxFuture<'static, Result<Count>>;
     /// Writes the file; blocks.
     fn write(&self, path: &Path, saved: &Saved) -> io::Result<()>;
 }
 
-impl Outside for Client {
+impl KeeperIo for Client {
     fn count(&self, namespace: &str) -> BoxFuture<'static, Result<Count>> {
         let (client, id) = (self.clone(), namespace.to_owned());
         async move {
@@ -55,30 +55,30 @@ impl Outside for Client {
 }
 
 pub(super) struct Keeper {
-    outside: Arc<dyn Outside>,
+    outside: Arc<dyn KeeperIo>,
     options: Options,
     shared: Arc<Shared>,
     heard: mpsc::Receiver<Heard>,
-    /// The mesh, as the node said that is watched; before, as the file has it.
+    /// The mesh according to the watched node, or to the cache file before that.
     known: Known,
     token: String,
     /// True once the present stream has sent a snapshot or a progress message. Units before that may be old.
     caught_up: bool,
-    /// When to write the file, where it is out of date.
+    /// The time of the next write, if the file is out of date.
     write_at: Option<Instant>,
     writing: Option<JoinHandle<io::Result<()>>>,
-    /// When to ask for the next namespace, where there is one that is not counted.
+    /// The time of the next shard count request, if a count is missing.
     ask_at: Option<Instant>,
     counting: Option<JoinHandle<Result<Count>>>,
-    /// The namespace that was asked for last in this round; the next is the one behind it.
+    /// The last namespace requested in this round. The next request is for the one after it.
     asked: Option<Arc<str>>,
-    /// Where that namespace was made, as far as the map knew then.
+    /// That namespace's creation revision at the time of the request.
     asked_of: Option<u64>,
 }
 
 impl Keeper {
     pub(super) fn new(
-        outside: Arc<dyn Outside>,
+        outside: Arc<dyn KeeperIo>,
         options: Options,
         start: Start,
         heard: mpsc::Receiver<Heard>,
@@ -104,12 +104,12 @@ impl Keeper {
 
     pub(super) async fn run(mut self, mut stopped: watch::Receiver<bool>) {
         loop {
-            // One of each at a time.
+            // At most one write and one count request run at a time.
             let write_at = self.write_at.filter(|_| self.writing.is_none());
             let ask_at = self.ask_at.filter(|_| self.counting.is_none());
             tokio::select! {
-                // Told, or nobody holds the map any more.
-                () = told(&mut stopped) => break,
+                // The map was closed or dropped.
+                () = stop_requested(&mut stopped) => break,
                 heard = self.heard.recv() => match heard {
                     Some(heard) => self.hear(heard),
                     None => break,
@@ -170,7 +170,7 @@ impl Keeper {
         self.caught_up |= !matches!(update, Update::Revision { .. });
         let mut view = View::clone(&self.shared.view.load());
         view.take(update);
-        // Not before: what is known may be of a history that the mesh has left behind.
+        // Raise the epoch only now: the previous state may be from a history that the mesh has abandoned.
         view.reach_epoch(self.known.epoch);
         let revision = view.revision();
         if self.ask_at.is_none() && self.counting.is_none() && !view.uncounted().is_empty() {
@@ -191,12 +191,12 @@ impl Keeper {
         self.reach(revision);
     }
 
-    /// A watch begins. Where it is on another mesh than before, what comes next is all of that one.
+    /// Handles the start of a watch. If the mesh has changed, clears the map for the snapshot that follows.
     fn begun(&mut self, known: Known) {
         if !self.known.mesh.is_empty() && self.known.mesh != known.mesh {
-            // Tokens of the one say nothing about the other.
+            // Tokens of different meshes are not comparable.
             let mut about = self.shared.about.lock();
-            about.cache_refused = Some(format!("it is of mesh {:?}, not of {:?}", self.known.mesh, known.mesh));
+            about.cache_refused = Some(format!("it is for mesh {:?}, not {:?}", self.known.mesh, known.mesh));
             about.confirmed = false;
             (about.heard, about.heard_wall_ms) = (None, None);
             drop(about);
@@ -213,7 +213,7 @@ impl Keeper {
         self.shared.about.lock().trouble = Some(why);
     }
 
-    /// Tells those who wait, once everything can be located that is there.
+    /// Wakes the waiters, once every namespace in the map has its shard count.
     fn reach(&self, revision: u64) {
         if self.shared.view.load().uncounted().is_empty() {
             self.shared.reached.send_replace(Some(revision));
@@ -227,7 +227,8 @@ impl Keeper {
         (self.ask_at, self.asked) = (None, None);
     }
 
-    /// Asks how many shards the next of the uncounted namespaces has: one that cannot be counted holds up no other.
+    /// Requests the shard count of the next uncounted namespace. They take turns, so that a failing one blocks no
+    /// other.
     fn count(&mut self) {
         self.ask_at = None;
         let uncounted = self.shared.view.load().uncounted();
@@ -247,11 +248,11 @@ impl Keeper {
         match ended {
             Ok(Ok(count)) => {
                 let mut view = View::clone(&self.shared.view.load());
-                // Meanwhile it may be another of that name, of which the answer says nothing.
+                // Ignore the response if the namespace was recreated meanwhile.
                 if view.made_at(&namespace) == self.asked_of {
                     view.learn(&namespace, count);
                     self.shared.view.store(Arc::new(view));
-                    // A file without the count locates no key.
+                    // A cached map cannot locate keys without the count.
                     self.write_within(WRITE_EVERY);
                 }
             }
@@ -274,7 +275,7 @@ impl Keeper {
         }
     }
 
-    /// The file is out of date: it is written within this time.
+    /// Schedules a write of the cache file within this time.
     fn write_within(&mut self, within: Duration) {
         let at = Instant::now() + within;
         self.write_at = Some(self.write_at.map_or(at, |before| before.min(at)));
@@ -312,7 +313,7 @@ impl Keeper {
     }
 }
 
-/// What a task came to; never where there is none.
+/// Waits for a task's result. Never resolves if there is no task.
 async fn end_of<T>(task: &mut Option<JoinHandle<T>>) -> std::result::Result<T, JoinError> {
     match task {
         Some(running) => {
@@ -324,8 +325,8 @@ async fn end_of<T>(task: &mut Option<JoinHandle<T>>) -> std::result::Result<T, J
     }
 }
 
-async fn told(stop: &mut watch::Receiver<bool>) {
-    // That nobody is there to tell any more is as good.
+async fn stop_requested(stop: &mut watch::Receiver<bool>) {
+    // A dropped sender also means stop.
     let _ = stop.wait_for(|stop| *stop).await;
 }
 

@@ -1,11 +1,11 @@
-//! Which peer serves which key: a map that is kept up to date by a watch, and is asked without a call.
+//! The shard map: an in-memory map from keys to peers, kept current by a watch.
 //!
-//! [`ShardMap`] is what routers hold. It answers from memory ([`ShardMap::locate`]: well under a microsecond), takes every
-//! revision whole, goes on routing while no node can be reached (and says since when it has heard nothing:
-//! [`Standing`]), and begins with what an earlier process left on disk. What it never does is go back: not to an older
-//! [`Token`] of a shard, not to a mesh with an older epoch, whether an old file says so or a node that lags behind.
+//! Routers hold a [`ShardMap`]. [`ShardMap::locate`] reads from memory in well under a microsecond, and each revision
+//! is applied atomically. The map keeps routing while no node is reachable, and [`Standing`] reports its age. It can
+//! start from the cache file of an earlier process. It never goes back to an older [`Token`] or mesh epoch, whether
+//! from an old file or a lagging node.
 //!
-//! It deliberately does not own: what is done with a shard by the peer that serves it (that is [`crate::peer`]).
+//! This module must not contain a peer's handling of its own shards; see [`crate::peer`].
 
 mod cache;
 mod feed;
@@ -32,44 +32,43 @@ pub use statemachine_rules::hash::shard_of;
 pub use table::{Cell, Located, Miss};
 pub use token::Token;
 
-use keep::Kept;
+use keep::MapHandle;
 use table::View;
 
-/// How a map stands to the mesh.
+/// The freshness and health of a map.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Standing {
-    /// Up to which revision everything is in it; 0 before there is anything.
+    /// The revision up to which the map is complete; 0 if it is empty.
     pub revision: u64,
-    /// The mesh's epoch, as far as the map knows.
+    /// The mesh's latest known epoch.
     pub epoch: u64,
-    /// True once it was heard from the mesh itself, and not only from the file of an earlier process.
+    /// True once the mesh has confirmed the map. False while it comes only from the cache file.
     pub confirmed: bool,
-    /// Since when the map may be out of date, in milliseconds since 1970; none while a node keeps telling it that nothing
-    /// was left out.
+    /// The time since which the map may be stale, in ms since the Unix epoch. `None` while a node keeps confirming it.
     pub stale_since_ms: Option<u64>,
-    /// How long ago that was last told; as told by the file, where nothing else was heard yet.
+    /// The time since the last confirmation. It comes from the cache file until a node responds.
     pub age: Duration,
-    /// Why the mesh is not heard, where it is not.
+    /// The latest error while the mesh is unreachable.
     pub trouble: Option<String>,
-    /// Why the file of an earlier process was not used, where it was there.
+    /// The reason why an existing cache file was not used.
     pub cache_refused: Option<String>,
-    /// Why the file cannot be written, where it cannot.
+    /// The error of the last write of the cache file, if it failed.
     pub cache_unwritten: Option<String>,
-    /// How often something older than what is known was refused: a token, or a node behind it.
+    /// The number of rejections of outdated tokens or lagging nodes.
     pub refused_older: u64,
 }
 
-/// How a map is kept.
+/// Options of a shard map.
 #[derive(Debug, Clone, Default)]
 pub struct Options {
-    /// The one namespace that it is of; all where absent.
+    /// The namespace to watch; all namespaces if absent.
     pub namespace: Option<String>,
-    /// The file that it is kept in for the next process; nowhere where absent. Written by rename, at most once a second; once a
-    /// minute while no shard changes.
+    /// The cache file for the next process, if any. It is replaced by rename at most once a second, or once a minute
+    /// while no shard changes.
     pub cache: Option<PathBuf>,
 }
 
-/// Which peer serves which key. Cheap to clone; the last clone that is dropped ends the watch.
+/// A map from keys to the peers that serve them. Cheap to clone; dropping the last clone ends the watch.
 ///
 /// ```no_run
 /// # extern crate meshkit_api_client as api_client;
@@ -86,37 +85,37 @@ pub struct Options {
 /// ```
 #[derive(Clone)]
 pub struct ShardMap {
-    kept: Arc<Kept>,
+    kept: Arc<MapHandle>,
 }
 
 impl ShardMap {
-    /// Begins to keep a map: from the file, where there is one that is whole, and from the mesh as soon as a node is
-    /// reached. The credential needs `mesh.observe`.
+    /// Starts a map from the cache file, if that is intact, and updates it as soon as a node is reachable. The
+    /// credential needs `mesh.observe`.
     pub async fn start(client: &Client, options: Options) -> Self {
         Self {
-            kept: Kept::start(client.clone(), options).await,
+            kept: MapHandle::start(client.clone(), options).await,
         }
     }
 
-    /// A map that nobody keeps: for simulations, and tests of what routes by one. A namespace has as many shards as are here.
+    /// Creates a static map, for simulations and tests. Each namespace has exactly the given shards.
     pub fn fixed(revision: u64, shards: Vec<v1::Shard>) -> Self {
         let mut view = View::default();
         view.take(Update::Whole { revision, shards });
         view.count_as_they_are();
         Self {
-            kept: Kept::fixed(view),
+            kept: MapHandle::fixed(view),
         }
     }
 
-    /// Where a key is served, as far as is known now. Takes no call and never waits.
+    /// Returns the shard and owner of a key, from the current map. Makes no call and never waits.
     ///
     /// # Errors
-    /// What the map does not have: the namespace, or this shard of it.
+    /// A [`Miss`] if the map lacks the namespace, its shard count or the shard.
     pub fn locate(&self, namespace: &str, key: &[u8]) -> std::result::Result<Located, Miss> {
         self.kept.view().locate(namespace, key)
     }
 
-    /// One shard by its number.
+    /// Returns one shard by its number.
     ///
     /// # Errors
     /// As [`ShardMap::locate`].
@@ -124,26 +123,26 @@ impl ShardMap {
         self.kept.view().shard(namespace, shard)
     }
 
-    /// Everything in it, at one revision, in order of namespace and number.
+    /// Returns the map's revision and all of its shards, in order of namespace and number.
     pub fn shards(&self) -> (u64, Vec<Arc<Cell>>) {
         let view = self.kept.view();
         (view.revision(), view.cells())
     }
 
-    /// How it stands to the mesh.
+    /// Returns the map's freshness and health.
     pub fn standing(&self) -> Standing {
         self.kept.standing()
     }
 
-    /// Waits until the mesh itself has told everything there is.
+    /// Waits until the mesh has confirmed a complete map.
     ///
     /// # Errors
-    /// `deadline_exceeded` after `within`, with what kept it from that.
+    /// `deadline_exceeded` after `within`, with the latest error.
     pub async fn wait(&self, within: Duration) -> Result<()> {
         self.kept.wait(0, Instant::now() + within).await
     }
 
-    /// Waits until everything up to a revision is in it.
+    /// Waits until the map is complete up to a revision.
     ///
     /// # Errors
     /// As [`ShardMap::wait`].
@@ -176,7 +175,7 @@ impl ShardMap {
         .await
     }
 
-    /// Stops keeping it, and writes the file a last time.
+    /// Ends the watch, and writes the cache file a last time.
     pub async fn close(self) {
         self.kept.close().await;
     }

@@ -10,28 +10,28 @@ use crate::Error;
 pub enum Heard {
     /// A node begins to serve the watch, or the epoch rises while it runs.
     Begun {
-        /// Of which mesh.
+        /// The mesh's id.
         mesh: String,
-        /// At which epoch.
+        /// The mesh's epoch.
         epoch: u64,
     },
-    /// A step, and where to go on behind it.
+    /// An update, and the token that resumes after it.
     Update {
         /// The current state.
         update: Update,
         /// The position to resume from.
         token: String,
     },
-    /// A node shows what is older than what is known; another is asked.
+    /// The node is behind the client, so another one is tried.
     Older(String),
-    /// Nothing is heard at present. It is tried again.
+    /// The watch failed and is being retried.
     Broken(Error),
 }
 
 /// The starting point of a watch.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Start {
-    /// Empty where it begins with all there is.
+    /// The resume token. Empty to start with a snapshot.
     pub(crate) token: String,
     pub(crate) known: Known,
     pub(crate) revision: u64,

@@ -1,4 +1,4 @@
-//! The map at one revision: never changed, only followed by another.
+//! An immutable snapshot of the shard map at one revision.
 
 use std::{cmp::Ordering, collections::BTreeMap, fmt, sync::Arc};
 
@@ -8,28 +8,28 @@ use statemachine_rules::hash::shard_of;
 
 use super::{Change, Token, Update};
 
-/// One shard, as far as whoever routes needs it.
+/// The routing data of one shard.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cell {
     /// Its namespace.
     pub namespace: Arc<str>,
     /// Its number.
     pub shard: u32,
-    /// Who serves it; nobody where there is nobody to.
+    /// Its owner, if it has one.
     pub owner: Option<Arc<str>>,
-    /// Who holds a copy beside it.
+    /// The peers that hold its replicas.
     pub replicas: Vec<Arc<str>>,
-    /// Whether it is served: not where disabled.
+    /// Its status. A disabled shard is not served.
     pub status: Status,
-    /// Under which token.
+    /// Its fencing token.
     pub token: Token,
-    /// Where it was made: a shard of a namespace that was deleted and made again is another.
+    /// The revision of its creation. It distinguishes shards of a namespace that was deleted and recreated.
     pub created_revision: u64,
-    /// Where it changed last.
+    /// The revision of its last change.
     pub changed_revision: u64,
 }
 
-/// Where a key is served.
+/// The shard of a key, with its owner and token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Located {
     cell: Arc<Cell>,
@@ -42,12 +42,12 @@ impl Located {
         Self { cell, endpoints }
     }
 
-    /// The shard's number.
+    /// Returns the shard's number.
     pub fn shard(&self) -> u32 {
         self.cell.shard
     }
 
-    /// The peer that serves it; none where nobody does: it has no owner, or is disabled.
+    /// Returns the peer that serves the shard, or `None` if it has no owner or is disabled.
     pub fn owner(&self) -> Option<&str> {
         match self.cell.status {
             Status::Disabled => None,
@@ -61,25 +61,25 @@ impl Located {
         self.owner().map_or(&[], |_| &self.endpoints)
     }
 
-    /// The token to send with every write.
+    /// Returns the token to send with every write.
     pub fn token(&self) -> Token {
         self.cell.token
     }
 
-    /// Everything that is known of it.
+    /// Returns all routing data of the shard.
     pub fn cell(&self) -> &Arc<Cell> {
         &self.cell
     }
 }
 
-/// What a map does not have.
+/// The reason why a lookup failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Miss {
-    /// Nothing is known of the namespace: there is none, or the map has not been told yet.
+    /// The namespace does not exist, or the map has not received it yet.
     Namespace,
-    /// It is not known yet how many shards it has.
+    /// The namespace's shard count is not known yet.
     Count,
-    /// The namespace is there, and not yet (or no longer) this shard.
+    /// The map has the namespace, but not yet or no longer this shard.
     Shard(u32),
 }
 
@@ -95,19 +95,19 @@ impl fmt::Display for Miss {
 
 impl std::error::Error for Miss {}
 
-/// How many shards a namespace has.
+/// A namespace's shard count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Count {
     pub(super) shards: u32,
-    /// Of the namespace that was made here.
+    /// The namespace's creation revision.
     pub(super) created: u64,
 }
 
 #[derive(Debug, Clone, Default)]
 struct Table {
     count: Option<Count>,
-    /// Where a shard was last taken away: a namespace that is older than that is not the one that is here now.
-    taken_away: u64,
+    /// The revision of the last shard removal. A namespace created before it is an earlier one with the same name.
+    last_removal: u64,
     cells: Vector<Option<Located>>,
 }
 
@@ -121,7 +121,7 @@ impl Table {
     }
 }
 
-/// The most names of peers that are remembered: twice as many as a mesh has.
+/// Maximum number of interned peer names: twice the number of peers that a mesh can have.
 const NAMES_MAX: usize = 20_000;
 
 /// The map at one revision.
@@ -130,7 +130,7 @@ pub(super) struct View {
     epoch: u64,
     revision: u64,
     tables: OrdMap<Arc<str>, Table>,
-    /// Names of peers, each once.
+    /// Interned peer names.
     peers: OrdMap<Arc<str>, Arc<str>>,
     /// The latest endpoints of owners, so that their shards share one copy.
     endpoints: OrdMap<Arc<str>, Arc<[String]>>,
@@ -138,7 +138,7 @@ pub(super) struct View {
 }
 
 impl View {
-    /// As an earlier process left it.
+    /// Creates an empty view at the position of a cache file.
     pub(super) fn restored(epoch: u64, revision: u64) -> Self {
         Self {
             epoch,
@@ -201,7 +201,7 @@ impl View {
         Ok(entry)
     }
 
-    /// A shard's token. Where the mesh has come to a later epoch since the shard changed last, its token has too.
+    /// Returns a shard's token with the current mesh epoch, even if the shard has not changed in that epoch.
     pub(super) fn token(&self, cell: &Cell) -> Token {
         Token {
             mesh_epoch: cell.token.mesh_epoch.max(self.epoch),
@@ -225,7 +225,7 @@ impl View {
         self.tables.values().flat_map(|table| table.cells.iter().flatten())
     }
 
-    /// The namespaces that have shards, and of which it is not known how many they should have.
+    /// Returns the namespaces that have shards but no known shard count.
     pub(super) fn uncounted(&self) -> Vec<Arc<str>> {
         let uncounted = self.tables.iter().filter(|(_, table)| table.count.is_none());
         uncounted.map(|(namespace, _)| Arc::clone(namespace)).collect()
@@ -239,33 +239,34 @@ impl View {
         counted.collect()
     }
 
-    /// The mesh is at this epoch.
+    /// Raises the mesh epoch.
     pub(super) fn reach_epoch(&mut self, epoch: u64) {
         self.epoch = self.epoch.max(epoch);
     }
 
-    /// Where the first shard of a namespace was made; none where it is not here. It tells namespaces of one name apart.
+    /// Returns the creation revision of a namespace's first shard, if any. It distinguishes namespaces that had the
+    /// same name.
     pub(super) fn made_at(&self, namespace: &str) -> Option<u64> {
         self.tables.get(namespace)?.made_at()
     }
 
-    /// A namespace has this many shards. Not taken where it is another of the same name: one that is gone, or one whose
-    /// shards are not here yet. It is asked for again then.
+    /// Records a namespace's shard count. Ignores the count of an earlier or later namespace with the same name; the
+    /// keeper then requests it again.
     pub(super) fn learn(&mut self, namespace: &str, count: Count) {
         if let Some(table) = self.tables.get_mut(namespace) {
-            let its_own = table
+            let is_same_namespace = table
                 .cells
                 .iter()
                 .flatten()
                 .all(|entry| entry.cell.created_revision >= count.created);
             let fits = table.cells.len() <= count.shards as usize;
-            if its_own && fits && count.created > table.taken_away {
+            if is_same_namespace && fits && count.created > table.last_removal {
                 table.count = Some(count);
             }
         }
     }
 
-    /// Takes it that every namespace has the shards that are here, and no others.
+    /// Sets each namespace's shard count to the number of shards in the view.
     pub(super) fn count_as_they_are(&mut self) {
         let namespaces: Vec<_> = self.tables.keys().cloned().collect();
         for namespace in namespaces {
@@ -276,7 +277,7 @@ impl View {
         }
     }
 
-    /// Takes a step, whole. Whatever is older than what is here stays out.
+    /// Applies an update. Ignores shards that are older than those in the view.
     pub(super) fn take(&mut self, update: Update) {
         match update {
             Update::Reached { revision } => self.revision = self.revision.max(revision),
@@ -308,13 +309,13 @@ impl View {
                     }
                 }
                 for (namespace, old) in before {
-                    // It may be another of that name, and not the one that was counted.
+                    // The namespace may have been recreated since it was counted.
                     let same = self.made_at(&namespace) == old.made_at();
                     if let Some(count) = old.count.filter(|_| same) {
                         self.learn(&namespace, count);
                     }
                 }
-                // Whatever epoch it is of, this is what there is.
+                // A snapshot sets the revision, which may be lower in a new epoch.
                 self.revision = revision;
             }
         }
@@ -323,8 +324,8 @@ impl View {
     fn put(&mut self, shard: v1::Shard) {
         let table = self.tables.get(shard.namespace.as_str());
         let held = table.and_then(|table| table.cells.get(shard.shard as usize)?.as_ref());
-        let of_before = Token::from(shard.token).mesh_epoch < self.epoch;
-        if of_before || held.is_some_and(|held| is_older(&shard, &held.cell, self.epoch)) {
+        let is_from_old_epoch = Token::from(shard.token).mesh_epoch < self.epoch;
+        if is_from_old_epoch || held.is_some_and(|held| is_older(&shard, &held.cell, self.epoch)) {
             self.refused_older += 1;
             return;
         }
@@ -393,9 +394,9 @@ impl View {
         let Some(table) = self.tables.get_mut(namespace) else {
             return;
         };
-        // Only a namespace that is being deleted loses shards: how many there are is not known any more.
+        // Only a namespace that is being deleted loses shards, so its count is no longer valid.
         table.count = None;
-        table.taken_away = table.taken_away.max(revision);
+        table.last_removal = table.last_removal.max(revision);
         let index = shard as usize;
         if index < table.cells.len() {
             table.cells.set(index, None);
@@ -408,12 +409,12 @@ impl View {
         }
     }
 
-    /// A peer's name, of which there is one copy.
+    /// Returns the interned copy of a peer's name.
     fn name(&mut self, peer: &str) -> Arc<str> {
         if let Some(known) = self.peers.get(peer) {
             return Arc::clone(known);
         }
-        // Peers come and go, and nobody says when a name is of no use any more. Whoever holds one keeps it.
+        // Nothing signals that a name is unused, so clear the table when it is full. Existing references stay valid.
         if self.peers.len() >= NAMES_MAX {
             self.peers.clear();
             self.endpoints.clear();
@@ -424,8 +425,8 @@ impl View {
     }
 }
 
-/// Whether a record is of before the one that is held, in a mesh that is known to be at `epoch`. A shard that was made later is
-/// another one, whatever its epoch.
+/// Returns true if a record is older than the `held` one, given the mesh's `epoch`. A shard that was created later is a
+/// different shard, regardless of its shard epoch.
 fn is_older(shard: &v1::Shard, held: &Cell, epoch: u64) -> bool {
     let token = Token::from(shard.token);
     let held_token = Token {

@@ -1,4 +1,4 @@
-//! The map without a mesh: what it takes, refuses, finds, writes and reads.
+//! Tests of the map without a mesh: updates, lookups and the cache file.
 
 mod endpoints;
 mod keeper;
@@ -32,7 +32,7 @@ fn shard(namespace: &str, index: u32, owner: &str, epoch: u64, revision: u64) ->
     }
 }
 
-/// A namespace of so many shards, all of peer `a`, made at revision 10.
+/// Returns a namespace with this many shards, all owned by peer `a` and created at revision 10.
 fn view(shards: u32) -> View {
     let mut view = View::default();
     view.take(Update::Whole {
@@ -82,7 +82,7 @@ fn before_the_count_is_known_no_key_is_located() {
     let mut view = View::default();
     view.take(is(shard("orders", 3, "a", 1, 11), 11));
     assert_eq!(view.locate("orders", b"x").err(), Some(Miss::Count));
-    // Of a namespace that was made after this shard: not the one it is of.
+    // This count is from a namespace that was created after the shard, so it does not apply.
     view.learn("orders", Count { shards: 8, created: 11 });
     assert_eq!(view.locate("orders", b"x").err(), Some(Miss::Count));
     view.learn("orders", Count { shards: 4, created: 9 });
@@ -95,7 +95,7 @@ fn before_the_count_is_known_no_key_is_located() {
 }
 
 #[test]
-fn a_lesser_token_and_an_older_record_stay_out() {
+fn lower_token_and_older_record_are_ignored() {
     let mut view = view(4);
     view.take(is(shard("orders", 1, "b", 5, 30), 30));
     for older in [shard("orders", 1, "a", 4, 40), shard("orders", 1, "a", 5, 29)] {
@@ -112,7 +112,7 @@ fn a_lesser_token_and_an_older_record_stay_out() {
         (Some("b"), Some("a"))
     );
     assert_eq!(view.refused_older(), 3);
-    // Another mesh epoch goes before any shard epoch.
+    // The mesh epoch is compared before the shard epoch.
     let mut promoted = shard("orders", 1, "c", 1, 5);
     promoted.token = Some(v1::FencingToken {
         mesh_epoch: 2,
@@ -128,7 +128,7 @@ fn a_lesser_token_and_an_older_record_stay_out() {
 }
 
 #[test]
-fn a_namespace_that_is_made_again_is_another() {
+fn recreated_namespace_starts_over() {
     let mut view = view(2);
     view.take(is(shard("orders", 0, "b", 7, 30), 30));
     let gone = |index| Change::Gone {
@@ -151,14 +151,14 @@ fn a_namespace_that_is_made_again_is_another() {
     assert_eq!(
         view.locate("orders", b"x").err(),
         Some(Miss::Count),
-        "how many there were says nothing"
+        "the old count does not apply"
     );
     view.learn("orders", Count { shards: 4, created: 39 });
     assert_eq!(view.locate("orders", b"x").unwrap().owner(), Some("c"));
 }
 
 #[test]
-fn a_namespace_that_was_made_again_unseen_is_counted_anew() {
+fn namespace_recreated_between_snapshots_is_counted_again() {
     let mut view = view(8);
     let again = |index| v1::Shard {
         created_revision: 40,
@@ -173,14 +173,14 @@ fn a_namespace_that_was_made_again_unseen_is_counted_anew() {
     assert_eq!(
         view.locate("orders", b"x").err(),
         Some(Miss::Count),
-        "of yet another one"
+        "the count is from a later namespace"
     );
     view.learn("orders", Count { shards: 4, created: 39 });
     assert_eq!(view.locate("orders", b"x").unwrap().owner(), Some("c"));
 }
 
 #[test]
-fn a_disabled_shard_is_served_by_nobody() {
+fn disabled_shard_has_no_owner() {
     let mut view = view(1);
     let mut disabled = shard("orders", 0, "a", 2, 30);
     disabled.set_status(Status::Disabled);
@@ -224,7 +224,7 @@ fn known(mesh: &str, epoch: u64) -> Known {
 }
 
 #[test]
-fn a_snapshot_is_taken_when_it_is_whole() {
+fn snapshot_is_applied_only_when_complete() {
     let mut feed = Feed::default();
     assert_eq!(feed.take(begun(3)), Ok(None));
     assert_eq!(feed.take(snapshot(20, 0, false)), Ok(None));
@@ -236,7 +236,7 @@ fn a_snapshot_is_taken_when_it_is_whole() {
     assert_eq!(shards.iter().map(|shard| shard.shard).collect::<Vec<_>>(), [1, 2]);
     assert!(
         shards.iter().all(|shard| Token::from(shard.token).mesh_epoch == 3),
-        "the epoch is that of now"
+        "the token has the current epoch"
     );
 }
 
@@ -247,7 +247,7 @@ fn a_node_that_lags_behind_is_refused() {
     assert_eq!(feed.take(begun(3)), Ok(None));
     assert!(matches!(feed.take(snapshot(99, 0, true)), Err(Older(_))));
     assert!(matches!(feed.take(snapshot(100, 0, true)), Ok(Some(_))));
-    // After a restore revisions are counted from where it was: a later epoch says that they are no older.
+    // A restore resets the revisions, so lower ones in a later epoch are not older.
     assert_eq!(feed.take(begun(4)), Ok(None));
     assert!(matches!(feed.take(snapshot(50, 0, true)), Ok(Some(_))));
 }
@@ -262,12 +262,12 @@ fn another_mesh_is_not_an_older_one() {
     };
     assert_eq!(Token::from(shards[0].token).mesh_epoch, 1);
     assert!(matches!(feed.take(begun_of("another", 0)), Err(Older(_))));
-    // Where only the epoch is known, it is what counts.
+    // If only the epoch is known, it alone decides.
     assert!(matches!(Feed::from(known("", 3), 0).take(begun(2)), Err(Older(_))));
 }
 
 #[test]
-fn a_map_that_nobody_keeps_locates_every_key() {
+fn fixed_map_locates_every_key() {
     let map = ShardMap::fixed(20, (0..3).map(|index| shard("orders", index, "a", 1, 10)).collect());
     for key in 0_u32..64 {
         assert_eq!(map.locate("orders", &key.to_be_bytes()).unwrap().owner(), Some("a"));
@@ -276,7 +276,7 @@ fn a_map_that_nobody_keeps_locates_every_key() {
 }
 
 #[test]
-fn what_was_written_reads_back_and_nothing_else_does() {
+fn cache_file_round_trips_and_rejects_damage() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("shards");
     assert_eq!(cache::load(&path), Ok(None));
@@ -292,7 +292,7 @@ fn what_was_written_reads_back_and_nothing_else_does() {
         (map.revision(), map.epoch(), map.cells())
     );
     assert_eq!(back.locate("orders", b"k"), map.locate("orders", b"k"));
-    // It refuses what is older as the map did that was written.
+    // The restored map rejects older records, as the original did.
     let mut back = back;
     back.take(is(shard("orders", 7, "a", 8, 31), 31));
     assert_eq!(owner(&back, 7).as_deref(), Some("b"));
@@ -337,7 +337,7 @@ fn the_file_keeps_the_released_format() {
 }
 
 proptest! {
-    /// Whatever comes, in whatever order: no shard's token ever gets less, and a view that is held never changes.
+    /// For any sequence of updates, a shard's token never decreases and an existing view never changes.
     #[test]
     fn tokens_only_grow(steps in prop::collection::vec((0_u32..4, 1_u64..4, 1_u64..6, 1_u64..60, any::<bool>()), 1..60)) {
         let mut view = view(4);

@@ -6,7 +6,7 @@ use proto::v1;
 
 use crate::Error;
 
-/// The right to serve a shard. Tokens of one shard only grow; the mesh's epoch goes first.
+/// A fencing token: the right to serve a shard. A shard's tokens only increase, and the mesh epoch is compared first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Token {
     /// The mesh's epoch: counts failovers.

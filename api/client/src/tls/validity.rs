@@ -36,7 +36,7 @@ pub(crate) fn has_lapsed_server(error: &Error) -> bool {
     attempts.any(|attempt| attempt.why.contains(SERVER_CERTIFICATE))
 }
 
-/// Adds the cure to a connection's error, if a server's certificate or the client's `own` is not valid now.
+/// Adds a renewal hint to a connection error, if the server's certificate or the client's `own` is not valid now.
 pub(crate) fn explain(error: Error, own: Option<&RangeInclusive<u64>>) -> Error {
     if let Some(lapse) = own.and_then(describe_lapse) {
         let hint = "if this machine's clock is right, renew `cert` with `meshkit-node certs renew`";

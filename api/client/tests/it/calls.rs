@@ -50,7 +50,7 @@ fn get(id: &str) -> GetPeerRequest {
     GetPeerRequest { id: id.into() }
 }
 
-fn key(asked: &crate::fake::Asked) -> String {
+fn key(asked: &crate::fake::RecordedRequest) -> String {
     asked.message::<CordonPeerRequest>().idempotency_key
 }
 
@@ -124,7 +124,7 @@ async fn endpoints_are_tried_in_order_and_named_when_none_answers() {
     let error = client(&[dead, other])
         .get_peer(get("p1"))
         .await
-        .expect_err("nobody is there");
+        .expect_err("no node listens");
     assert_eq!(
         (error.code(), error.exit_code(), error.retryable()),
         ("unavailable", 3, true)
@@ -171,7 +171,7 @@ async fn silence_ends_at_the_deadline() {
 }
 
 #[tokio::test]
-async fn what_is_not_answered_in_time_is_given_more_of_it() {
+async fn attempt_timeout_doubles_after_each_timeout() {
     let node = Fake::default();
     node.says("GetPeer", [Reply::Silence]);
     let client = builder(&[node.serve().await])
@@ -182,7 +182,7 @@ async fn what_is_not_answered_in_time_is_given_more_of_it() {
     let started = Instant::now();
     client.get_peer(get("p1")).await.expect_err("silence");
     assert!(started.elapsed() < Duration::from_millis(3_000));
-    // 100, 200, 400 and what is left, with pauses between them.
+    // Timeouts of 100, 200 and 400 ms and the remainder, with backoff between them.
     let asked = node.asked().len();
     assert!((2..=5).contains(&asked), "asked {asked} times");
 }
@@ -195,7 +195,7 @@ async fn no_leader_for_the_whole_deadline_is_exit_3() {
         .timeout(Duration::from_millis(1_500))
         .build()
         .expect("a client");
-    let error = client.cordon_peer(cordon("p1")).await.expect_err("nobody leads");
+    let error = client.cordon_peer(cordon("p1")).await.expect_err("there is no leader");
     assert_eq!(
         (error.code(), error.exit_code(), error.outcome_unknown()),
         ("not_leader", 3, false)
@@ -229,7 +229,7 @@ async fn a_final_refusal_is_not_retried_and_keeps_its_members() {
     );
 }
 
-/// The first answer is lost; the second is `second`.
+/// Returns the error of a call whose first response is lost and whose second is `second`.
 async fn after_a_lost_answer(second: Reply) -> api_client::Error {
     let node = Fake::default();
     // Only a retryable refusal makes the call last until its deadline.
@@ -245,7 +245,7 @@ async fn after_a_lost_answer(second: Reply) -> api_client::Error {
     error
 }
 
-/// It changes nothing, so it is asked again, and there is nothing to find out.
+/// A dry run changes nothing, so it is retried and its outcome is never unknown.
 #[tokio::test]
 async fn a_dry_run_whose_answer_is_lost_leaves_nothing_open() {
     let node = Fake::default();
@@ -261,7 +261,7 @@ async fn a_dry_run_whose_answer_is_lost_leaves_nothing_open() {
     assert!(node.asked().len() >= 2, "asked once only");
     assert_eq!((error.code(), error.outcome_unknown()), ("deadline_exceeded", false));
     assert!(!error.hint().contains("may have been applied"), "{error}");
-    // The same that is meant does.
+    // The real request does leave the outcome unknown.
     let error = client.cordon_peer(cordon("p1")).await.expect_err("silence");
     assert!(error.outcome_unknown(), "{error}");
 }
@@ -286,7 +286,7 @@ async fn a_change_that_may_have_been_applied_is_retryable_only_under_the_callers
 }
 
 #[tokio::test]
-async fn what_is_decided_before_apply_says_nothing_of_a_lost_answer() {
+async fn rejection_before_apply_leaves_a_lost_attempt_unknown() {
     let problem = |code: &str, retryable| Problem {
         code: code.into(),
         detail: "because".into(),
@@ -310,7 +310,7 @@ async fn what_is_decided_before_apply_says_nothing_of_a_lost_answer() {
         let error = after_a_lost_answer(Reply::Problem(status, problem(code, retryable))).await;
         assert!(error.outcome_unknown(), "{code}");
         if retryable && error.code() == "deadline_exceeded" {
-            // The deadline fell into the last of the attempts.
+            // The deadline expired during the last attempt.
             continue;
         }
         assert_eq!(error.code(), code);
@@ -334,7 +334,7 @@ async fn what_is_decided_before_apply_says_nothing_of_a_lost_answer() {
 }
 
 #[tokio::test]
-async fn a_change_without_a_key_is_not_asked_twice() {
+async fn change_without_a_key_is_not_retried() {
     use proto::v1::{RemoveMemberRequest, TransferLeadershipRequest};
     let (follower, leader) = (Fake::default(), Fake::default());
     let there = leader.serve().await;
@@ -381,7 +381,7 @@ async fn a_change_without_a_key_is_not_asked_twice() {
     assert_eq!(leader.asked().len(), 2);
 }
 
-/// Serves a node that takes no request, as one does that is about to close the connection (RFC 9113 §8.7).
+/// Serves a node that refuses every stream, as one does before it closes the connection (RFC 9113 §8.7).
 async fn refusing_node() -> SocketAddr {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("its address");
@@ -431,7 +431,7 @@ async fn a_slow_clock_does_not_lock_the_caller_out() {
     let keys: Vec<String> = node.asked().iter().map(key).collect();
     assert_eq!((keys[0].len(), &keys[1]), (26, &answer.meta.idempotency_key));
     assert!(keys[1].starts_with("sdk-") && keys[1].len() <= 64, "{}", keys[1]);
-    // The caller's own key is the caller's own business.
+    // A key that the caller chose is never replaced.
     let mut request = cordon("p1");
     request.idempotency_key = "mine".into();
     let error = client.cordon_peer(request).await.expect_err("expired");
@@ -551,7 +551,7 @@ async fn an_operation_is_followed_by_long_polls() {
         .expect("version 3")
         .message;
     assert_eq!((second.version, second.state()), (3, State::Succeeded));
-    let asked: Vec<proto::v1::GetOperationRequest> = node.asked().iter().map(crate::fake::Asked::message).collect();
+    let asked: Vec<proto::v1::GetOperationRequest> = node.asked().iter().map(crate::fake::RecordedRequest::message).collect();
     assert_eq!(
         (asked[0].wait_version, asked[0].timeout.map(|t| t.seconds)),
         (Some(1), Some(60))
@@ -616,7 +616,7 @@ async fn an_empty_or_short_trail_is_found() {
     assert_eq!((error.code(), error.exit_code()), ("audit_broken", 1));
 }
 
-/// What a node of another contract answers: its peers begin with a number, where ours have a name.
+/// A method from an incompatible contract, whose peers begin with a number instead of a name.
 #[derive(Debug)]
 struct Foreign;
 
@@ -637,7 +637,7 @@ impl Method for Foreign {
 }
 
 #[tokio::test]
-async fn an_answer_that_does_not_decode_leaves_a_change_open_and_the_node_aside() {
+async fn undecodable_response_leaves_outcome_unknown_and_avoids_the_node() {
     let (one, other) = (Fake::default(), Fake::default());
     for node in [&one, &other] {
         node.says("CordonPeer", [Reply::ok(&peer("p1"))]);
@@ -652,7 +652,7 @@ async fn an_answer_that_does_not_decode_leaves_a_change_open_and_the_node_aside(
     };
     let error = call(false).await.expect_err("another contract");
     assert_eq!((error.code(), error.outcome_unknown()), ("internal", true), "{error}");
-    assert!(error.detail().contains("not in the contract"), "{error}");
+    assert!(error.detail().contains("cannot decode the response"), "{error}");
     let hint = error.hint();
     assert!(hint.contains(&key(&one.asked()[0])), "{hint}");
     let error = call(true).await.expect_err("another contract");
@@ -660,6 +660,6 @@ async fn an_answer_that_does_not_decode_leaves_a_change_open_and_the_node_aside(
     assert_eq!(
         (one.asked().len(), other.asked().len()),
         (1, 1),
-        "the next is asked elsewhere"
+        "the next call goes to another node"
     );
 }

@@ -1,4 +1,4 @@
-//! A node that answers as it is told, and remembers what it was asked. Speaks real gRPC on a real socket.
+//! A scripted node that records its requests. It speaks real gRPC on a real socket.
 #![allow(dead_code, reason = "each of the test programs that use it uses a part")]
 
 use std::{
@@ -21,17 +21,17 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::{Code, Request, Response, Status, body::Body};
 use tower::Service as _;
 
-/// What the node says to one request.
+/// The node's reply to one request.
 #[derive(Clone)]
 #[allow(clippy::large_enum_variant, reason = "a handful of them, in tests")]
 pub enum Reply {
-    /// The encoded response, and metadata beside it.
+    /// The encoded response and its metadata.
     Message(Vec<u8>, Vec<(&'static str, String)>),
     /// A refusal with its problem document.
     Problem(Code, Problem),
     /// A gRPC status without details, as a proxy would send.
     Bare(Code, &'static str),
-    /// Nothing, for longer than anybody waits.
+    /// No response, for longer than any test waits.
     Silence,
 }
 
@@ -41,7 +41,7 @@ impl Reply {
         Self::Message(message.encode_to_vec(), Vec::new())
     }
 
-    /// The usual metadata of a mutation's answer.
+    /// A message with the usual metadata of a mutation's response.
     pub fn at(message: &impl Message, revision: u64) -> Self {
         let metadata = vec![
             ("mesh-revision", revision.to_string()),
@@ -68,7 +68,7 @@ impl Reply {
         Self::Problem(Code::Unavailable, problem)
     }
 
-    /// `not_leader`, naming a leader's endpoint where there is one.
+    /// `not_leader`, with the leader's endpoint if one is given.
     pub fn not_leader(api: Option<&str>) -> Self {
         let leader = api.map(|api| v1::problem::Leader {
             id: 9,
@@ -85,15 +85,15 @@ impl Reply {
     }
 }
 
-/// One request as it came.
+/// One recorded request.
 #[derive(Debug, Clone)]
-pub struct Asked {
+pub struct RecordedRequest {
     pub method: &'static str,
     pub body: Vec<u8>,
     pub metadata: BTreeMap<String, String>,
 }
 
-impl Asked {
+impl RecordedRequest {
     /// The request message.
     pub fn message<M: Message + Default>(&self) -> M {
         M::decode(self.body.as_slice()).unwrap_or_else(|error| panic!("{}: {error}", self.method))
@@ -109,21 +109,21 @@ pub struct Fake {
 #[derive(Default)]
 struct State {
     replies: BTreeMap<&'static str, VecDeque<Reply>>,
-    asked: Vec<Asked>,
+    asked: Vec<RecordedRequest>,
     routing: Option<v1::Routing>,
     is_paused: bool,
     listener: Option<tokio::task::JoinHandle<()>>,
 }
 
 impl Fake {
-    /// Adds what to say to the next requests of `method`; the last reply stands for all later ones.
+    /// Queues replies for the next requests of `method`. The last reply repeats for all later ones.
     pub fn says(&self, method: &'static str, replies: impl IntoIterator<Item = Reply>) -> &Self {
         self.lock().replies.entry(method).or_default().extend(replies);
         self
     }
 
-    /// Everything that was asked so far.
-    pub fn asked(&self) -> Vec<Asked> {
+    /// Returns all requests so far.
+    pub fn asked(&self) -> Vec<RecordedRequest> {
         self.lock().asked.clone()
     }
 
@@ -132,7 +132,7 @@ impl Fake {
         self.asked()
             .iter()
             .filter(|asked| asked.method == method)
-            .map(Asked::message)
+            .map(RecordedRequest::message)
             .collect()
     }
 
@@ -186,7 +186,7 @@ impl Fake {
         drop(serving.await);
     }
 
-    /// Answers one request, over whatever it came.
+    /// Handles one request from any transport.
     pub async fn dispatch<B>(self, request: http::Request<B>) -> Result<http::Response<Body>, Infallible>
     where
         B: hyper::body::Body + Send + 'static,
@@ -297,7 +297,7 @@ impl Fake {
             }
             tonic::metadata::KeyAndValueRef::Binary(..) => None,
         });
-        let asked = Asked {
+        let asked = RecordedRequest {
             method,
             metadata: metadata.collect(),
             body: request.get_ref().encode_to_vec(),
@@ -313,18 +313,18 @@ impl Fake {
             }
         };
         match reply {
-            None => Err(Status::unimplemented(format!("nothing to say to {method}"))),
+            None => Err(Status::unimplemented(format!("no reply is scripted for {method}"))),
             Some(Reply::Bare(code, message)) => Err(Status::new(code, message)),
             Some(Reply::Silence) => {
                 tokio::time::sleep(Duration::from_secs(3_600)).await;
-                Err(Status::internal("nobody waits for this"))
+                Err(Status::internal("the client has timed out"))
             }
             Some(Reply::Problem(code, problem)) => Err(status(code, &problem)),
             Some(Reply::Message(bytes, metadata)) => {
                 let mut response =
                     Response::new(A::decode(bytes.as_slice()).map_err(|error| Status::internal(error.to_string()))?);
                 for (name, value) in metadata {
-                    // As it is on the wire: what is binary is in base64 already.
+                    // Binary values are already in base64, as on the wire.
                     let value = http::HeaderValue::try_from(value).map_err(|_| Status::internal("metadata"))?;
                     response.metadata_mut().as_mut().insert(name, value);
                 }

@@ -1,4 +1,4 @@
-//! HTTP/3: what it is used for, what becomes of it where UDP does not get through, and how that is told.
+//! HTTP/3: calls over it, the fallback if UDP is blocked, and the reporting of that fallback.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -29,16 +29,16 @@ use crate::{
     tls::{Authority, accept, node, server},
 };
 
-/// Nothing here takes this long, on a machine however busy.
+/// A timeout that no test reaches, even on a busy machine.
 pub const LONG: Duration = Duration::from_secs(20);
 
-/// What the node does with answers over HTTP/3.
+/// The node's handling of responses over HTTP/3.
 #[derive(Clone)]
 pub enum Answers {
     Whole,
     /// Breaks off after the first data.
     Cut,
-    /// Says nothing after the first data, and tells when nobody waits any more.
+    /// Stalls after the first data, and signals when the client cancels.
     Stuck(mpsc::Sender<()>),
 }
 
@@ -54,7 +54,7 @@ pub async fn port() -> (TcpListener, std::net::UdpSocket) {
     panic!("no port is free for both");
 }
 
-/// Serves HTTP/3 on a socket until what it gives back is dropped.
+/// Serves HTTP/3 on a socket until the returned endpoint is dropped.
 pub fn serve(authority: &Authority, fake: &Fake, udp: std::net::UdpSocket, answers: Answers) -> quinn::Endpoint {
     let transport = config::Transport {
         requests_max: 32,
@@ -156,14 +156,14 @@ fn cordon() -> CordonPeerRequest {
     }
 }
 
-/// A way to a node for UDP, that can be closed and can fall silent.
-struct Way {
+/// A UDP relay to a node, which can be closed or made to drop datagrams.
+struct UdpRelay {
     address: SocketAddr,
     deaf: Arc<AtomicBool>,
     passing: JoinHandle<()>,
 }
 
-impl Way {
+impl UdpRelay {
     async fn through(front: std::net::UdpSocket, to: SocketAddr) -> Self {
         let front = Arc::new(UdpSocket::from_std(front).expect("a socket"));
         let address = front.local_addr().expect("its address");
@@ -172,11 +172,11 @@ impl Way {
         Self { address, deaf, passing }
     }
 
-    /// From here on the port is closed, as if the program behind it had been killed.
+    /// Closes the port, as if the process behind it had been killed.
     async fn close(self) {
         self.passing.abort();
         let _ = self.passing.await;
-        // The socket is gone with the task and those that it had begun.
+        // The socket closes once the task and its subtasks have ended.
         while UdpSocket::bind(self.address).await.is_err() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -212,7 +212,7 @@ async fn pass(front: Arc<UdpSocket>, to: SocketAddr, deaf: Arc<AtomicBool>) {
     }
 }
 
-/// Takes all datagrams, says nothing, and tells how many have come and from how many ports.
+/// Discards all datagrams, and records the addresses that sent them.
 fn swallow(udp: std::net::UdpSocket) -> Arc<parking_lot::Mutex<BTreeSet<SocketAddr>>> {
     let udp = UdpSocket::from_std(udp).expect("a socket");
     let seen = Arc::new(parking_lot::Mutex::new(BTreeSet::new()));
@@ -231,7 +231,7 @@ fn told(fake: &Fake, call: usize) -> Option<String> {
 }
 
 #[tokio::test]
-async fn calls_and_streams_go_where_tcp_does_not() {
+async fn calls_and_streams_work_over_http3_alone() {
     let (authority, fake) = (Authority::new(), node());
     let data = vec![7; 300_000];
     fake.says("SaveBackup", [Reply::ok(&BackupChunk { data: data.clone() })]);
@@ -268,7 +268,7 @@ async fn certificates_are_checked_on_both_sides() {
     let _node = serve(&authority, &fake, udp, Answers::Whole);
     tokio::spawn(accept(fake, tcp, server(&authority)));
     let ask = async |ca: &Authority, signer: Option<&Authority>, transport| {
-        let identity = signer.map(|signer| signer.issue("somebody"));
+        let identity = signer.map(|signer| signer.issue("alice"));
         let key = identity.as_ref().map(|identity| identity.key.serialize_pem());
         let identity = identity.as_ref().zip(key.as_ref());
         let identity = identity.map(|(identity, key)| (identity.pem.as_bytes(), key.as_bytes()));
@@ -291,7 +291,7 @@ async fn certificates_are_checked_on_both_sides() {
 }
 
 #[tokio::test]
-async fn where_udp_is_swallowed_http2_is_spoken_and_says_why() {
+async fn blocked_udp_falls_back_to_http2_and_reports_why() {
     let (authority, fake) = (Authority::new(), node());
     let (tcp, udp) = port().await;
     let address = tcp.local_addr().unwrap();
@@ -314,7 +314,7 @@ async fn where_udp_is_swallowed_http2_is_spoken_and_says_why() {
         [Downgrade::Timeout]
     );
 
-    // Whoever asks for HTTP/2 wants nothing else, and has nothing to tell.
+    // A client that asks for HTTP/2 tries nothing else and reports no downgrade.
     let client = self::client(&authority, address, Transport::H2);
     let answer = client.get_peer(get()).await.unwrap();
     assert_eq!((answer.meta.transport, answer.meta.downgrade), ("h2", None));
@@ -343,19 +343,19 @@ async fn a_closed_port_is_noticed_at_once() {
         .unwrap_err();
     assert_eq!((error.code(), error.exit_code()), ("unavailable", 3));
     assert!(error.detail().contains("HTTP/3: connection refused"), "{error}");
-    assert!(error.hint().contains("with auto or h2 it goes over TCP"), "{error}");
+    assert!(error.hint().contains("use auto or h2 for TCP"), "{error}");
     assert!(begun.elapsed() < Duration::from_secs(5), "{:?}", begun.elapsed());
     assert_eq!(fake.asked().len(), 1, "it went over TCP");
 }
 
 #[tokio::test]
-async fn a_node_that_dies_under_a_mutation_is_asked_elsewhere_with_the_same_key() {
+async fn mutation_is_retried_with_the_same_key_if_the_node_dies() {
     let (authority, dying, other) = (Authority::new(), Fake::default(), Fake::default());
     dying.says("CordonPeer", [Reply::Silence]);
     other.says("CordonPeer", [Reply::at(&Peer::default(), 7)]);
     let (behind, front) = (port().await, port().await);
     let _dying = serve(&authority, &dying, behind.1, Answers::Whole);
-    let way = Way::through(front.1, behind.0.local_addr().unwrap()).await;
+    let way = UdpRelay::through(front.1, behind.0.local_addr().unwrap()).await;
     drop(front.0);
     let second = port().await;
     let _other = serve(&authority, &other, second.1, Answers::Whole);
@@ -363,7 +363,7 @@ async fn a_node_that_dies_under_a_mutation_is_asked_elsewhere_with_the_same_key(
     let addresses = [way.address, second.0.local_addr().unwrap()];
     let builder = builder(&authority, &addresses)
         .transport(Transport::H3)
-        // Only the end of the connection can be noticed sooner.
+        // Only a closed connection can end the attempt sooner.
         .attempt_timeout(LONG);
     let client = builder.build().unwrap();
     let call = tokio::spawn(async move { client.cordon_peer(cordon()).await });
@@ -381,12 +381,12 @@ async fn a_node_that_dies_under_a_mutation_is_asked_elsewhere_with_the_same_key(
 }
 
 #[tokio::test]
-async fn what_falls_silent_goes_on_over_tcp() {
+async fn silent_quic_connection_falls_back_to_tcp() {
     let (authority, fake) = (Authority::new(), node());
     fake.says("CordonPeer", [Reply::at(&Peer::default(), 7)]);
     let (behind, front) = (port().await, port().await);
     let _node = serve(&authority, &fake, behind.1, Answers::Whole);
-    let way = Way::through(front.1, behind.0.local_addr().unwrap()).await;
+    let way = UdpRelay::through(front.1, behind.0.local_addr().unwrap()).await;
     tokio::spawn(accept(fake.clone(), front.0, server(&authority)));
     let builder = builder(&authority, &[way.address]).attempt_timeout(Duration::from_secs(3));
     let client = builder.build().unwrap();
@@ -401,7 +401,7 @@ async fn what_falls_silent_goes_on_over_tcp() {
 }
 
 #[tokio::test]
-async fn an_answer_that_is_cut_off_is_none() {
+async fn truncated_response_is_an_error() {
     let (authority, fake) = (Authority::new(), node());
     let data = vec![7; 300_000];
     fake.says("SaveBackup", [Reply::ok(&BackupChunk { data })]);
@@ -414,7 +414,7 @@ async fn an_answer_that_is_cut_off_is_none() {
     };
     let error: Error = client.call::<GetPeer>(get(), once).await.unwrap_err();
     assert_eq!((error.code(), error.retryable()), ("unavailable", true), "{error}");
-    // Whether the beginning still comes is up to chance; an end that looks like one does not.
+    // The first data may or may not arrive, but the stream never appears to end normally.
     let begun = client
         .open::<SaveBackup>(
             SaveBackupRequest::default(),
@@ -438,7 +438,7 @@ async fn an_answer_that_is_cut_off_is_none() {
 }
 
 #[tokio::test]
-async fn a_stream_that_is_dropped_is_called_off() {
+async fn dropping_a_stream_cancels_it() {
     let (authority, fake) = (Authority::new(), node());
     let chunk = BackupChunk { data: vec![7; 3_000] };
     fake.says("SaveBackup", [Reply::ok(&chunk)]);

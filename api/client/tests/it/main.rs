@@ -1,4 +1,4 @@
-//! The SDK against nodes that answer as they are told, over real sockets.
+//! Tests of the SDK against scripted nodes, over real sockets.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests")]
 
 extern crate meshkit_api_client as api_client;

@@ -132,7 +132,7 @@ fn method<M: Method>(mut request: M::Request) {
     is::<bool>(M::is_dry_run(&request));
 }
 
-/// What every mutation of a record has.
+/// Uses the setters that every mutation of a record has.
 fn mutation<R: Mutation>() -> R {
     let mut request = R::default();
     request.set_reason(String::new());
@@ -562,7 +562,7 @@ async fn peers(client: Client) {
     peer.run(async {}).await;
 }
 
-/// The rules of a peer, for who drives them without the SDK's loop.
+/// Uses the peer's core directly, as a program without the SDK's loop would.
 fn core() {
     use peer::{
         core::{Core, RETRY},

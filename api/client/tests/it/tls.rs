@@ -1,4 +1,4 @@
-//! TLS: whom the SDK trusts, and what it says when it is not trusted itself.
+//! TLS: the certificates that the SDK trusts, and its errors if its own is rejected.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -48,7 +48,7 @@ impl Authority {
     }
 }
 
-/// What a server of 127.0.0.1 is known by, to clients that the authority knows.
+/// Returns the TLS configuration of a server at 127.0.0.1 that requires client certificates from `authority`.
 pub fn server(authority: &Authority) -> ServerConfig {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let mut roots = RootCertStore::empty();

@@ -1,4 +1,4 @@
-//! Exports: what was written reads back, and whatever is done to the file is found.
+//! Exports: an intact file verifies, and any tampering is detected.
 
 use std::io::Cursor;
 
@@ -47,7 +47,7 @@ fn verify(ca: &Authority, text: &str, exported: &[AuditCheckpoint]) -> Result<Re
 }
 
 #[test]
-fn what_was_exported_verifies_offline() {
+fn export_verifies_offline() {
     let (ca, records) = (Authority::new(), trail(9));
     let checkpoints = [ca.node(&records[3]), ca.node(&records[6])];
     let report = ok(verify(&ca, &file(&records, &checkpoints), &[]));
@@ -55,12 +55,12 @@ fn what_was_exported_verifies_offline() {
     assert_eq!((report.first_revision, report.last_revision), (1, 9));
     assert_eq!((report.checkpoints, report.covered_through), (2, Some(7)));
     assert!(report.anchored && report.signatures_checked);
-    // A part in the middle begins behind a signed point, or where nothing vouches for what was before.
+    // A partial export starts after a checkpoint, or has no anchor.
     let middle = ok(verify(&ca, &file(&records[4..8], &checkpoints), &[]));
     assert!(middle.anchored);
     let unanchored = ok(verify(&ca, &file(&records[2..8], &checkpoints), &[]));
     assert!(!unanchored.anchored);
-    // What was kept elsewhere is compared as far as the file goes.
+    // External checkpoints are compared only within the file's range.
     let exported = [ca.node(&records[0]), ca.node(&records[5]), ca.node(&records[8])];
     let compared = ok(verify(&ca, &file(&records[4..8], &checkpoints), &exported));
     assert_eq!((compared.exported_matched, compared.exported_pruned), (1, 1));
@@ -110,7 +110,7 @@ fn export_verifies_as_windows_saves_it() {
 }
 
 #[test]
-fn a_file_that_was_touched_does_not_verify() {
+fn tampered_export_does_not_verify() {
     let (ca, records) = (Authority::new(), trail(6));
     let checkpoints = [ca.node(&records[3])];
     let whole = file(&records, &checkpoints);
@@ -121,7 +121,7 @@ fn a_file_that_was_touched_does_not_verify() {
         kept.map(|(_, line)| *line).collect()
     };
     for (left_out, line) in lines.iter().enumerate() {
-        // Fewer signatures are no other trail: how far they reach is in the report.
+        // Omitting a checkpoint does not change the trail. The report shows how far the signatures reach.
         let is_checkpoint = line.starts_with(CHECKPOINT);
         assert_eq!(
             verify(&ca, &without(left_out), &[]).is_ok(),

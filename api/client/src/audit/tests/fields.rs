@@ -1,5 +1,5 @@
-//! A node that shows something else than it hashed. Each field of each kind of record is altered alone, and verification has
-//! to find it. Exempt are the sentences that each release words in its own way.
+//! Simulates a node whose readable records differ from the hashed bytes. Each field of each kind of record is altered
+//! alone, and verification must detect it. Human-readable text is exempt, because it depends on the release.
 
 use prost_reflect::{DynamicMessage, Kind, MapKey, ReflectMessage as _, Value};
 use proto::v1::{
@@ -34,7 +34,7 @@ fn register(id: &str) -> Command {
     RegisterPeer { id: peer(id), spec }.into()
 }
 
-/// A trail that the state machine itself made: applied, rejected, replayed, unchanged, refused before it was a command.
+/// Returns a trail from the real state machine, with applied, rejected, replayed, unchanged and invalid requests.
 fn trail() -> Vec<AuditRecord> {
     let mut state = State::default();
     let mut records: Vec<AuditRecord> = Vec::new();
@@ -135,8 +135,8 @@ fn verify(records: &[AuditRecord]) -> super::Result<super::Report> {
     verification.finish(records.len() as u64)
 }
 
-/// Returns true if another release may show something else in this field. Only the first of the settings in the trail was
-/// set, after the revision that begins the mesh.
+/// Returns true if another release may show a different value in this field. Only the first setting in the trail was
+/// set, after the mesh's first revision.
 fn is_wording(revision: u64, path: &str) -> bool {
     let is_set = |item| item == "0" && revision > 1 && path.contains(".after.config.");
     let setting = path.split_once(".config.items[").map(|(_, rest)| rest.split_once(']'));
@@ -149,7 +149,7 @@ fn is_wording(revision: u64, path: &str) -> bool {
     }
 }
 
-/// `value` altered in every way that one field can be, each with the path of what was altered.
+/// Returns every single-field alteration of `value`, each with the path of the altered field.
 fn alterations(value: &Value, kind: &Kind, path: &str) -> Vec<(String, Value)> {
     let one = |value: Value| vec![(path.to_owned(), value)];
     match value {
@@ -226,9 +226,9 @@ fn of_message(message: &DynamicMessage, path: &str) -> Vec<(String, DynamicMessa
     all
 }
 
-/// The next release words a rejection otherwise, knows more settings, and describes them anew.
+/// Simulates a later release that words a rejection differently, knows more settings, and describes them differently.
 #[test]
-fn trail_in_the_words_of_another_release_holds() {
+fn trail_with_another_releases_wording_verifies() {
     let mut records = trail();
     let rejected = records.iter_mut().find(|record| record.outcome() == Outcome::Rejected);
     let rejected = rejected.unwrap_or_else(|| panic!("nothing was rejected"));
@@ -276,7 +276,7 @@ fn every_field_that_is_shown_is_compared_with_what_was_hashed() {
             planted.insert(path);
         }
     }
-    // That the fixture has what is to be altered, down to the records that were changed.
+    // Check that the fixture covers these fields, including those of changed records.
     for path in [
         ".code",
         ".detail",

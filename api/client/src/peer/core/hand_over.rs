@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use proto::v1::presence::Condition;
 
-use super::{At, Core, Leaving};
+use super::{Position, Core, Leaving};
 
 /// The longest pause between heartbeats during a hand-over, so that a new leader learns of it quickly.
 const BEAT_EVERY: Duration = Duration::from_millis(250);
@@ -15,7 +15,7 @@ pub(super) enum HandOver {
     /// Heartbeats have carried `HANDING_OVER` since this time, and none was answered yet.
     Announced(Duration),
     /// The leader accepted it at this position. An older view may lack shards that the peer owns.
-    Accepted(At),
+    Accepted(Position),
     /// The leader does not support it. Heartbeats have carried `BUSY` since this time.
     Unsupported(Duration),
 }
@@ -32,7 +32,7 @@ impl Core {
         })
     }
 
-    /// Returns true once the peer has stopped accepting requests for good.
+    /// Returns true once the peer has permanently stopped accepting requests.
     pub fn is_leaving(&self) -> bool {
         self.leaving.is_some()
     }
@@ -45,7 +45,7 @@ impl Core {
     }
 
     /// Handles the response to a heartbeat that was sent at `sent`.
-    pub(super) fn hand_over_answered(&mut self, now: Duration, sent: Duration, at: At) {
+    pub(super) fn hand_over_answered(&mut self, now: Duration, sent: Duration, at: Position) {
         match self.hand_over {
             None => return,
             Some(HandOver::Announced(since)) if sent >= since => self.hand_over = Some(HandOver::Accepted(at)),

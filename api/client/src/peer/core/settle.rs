@@ -1,4 +1,4 @@
-//! What follows from what is known: what is served, prepared and acknowledged from now on.
+//! Derives actions from the core's state: the shards to start, stop, prepare and acknowledge.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -6,21 +6,21 @@ use proto::v1::shard::r#move::Step;
 
 use super::{
     super::event::{Acknowledgement, Action, ShardKey},
-    Ack, Core, Gate, Moving, Preparation, Sent, Token, Touched,
+    Ack, Core, Gate, Moving, Preparation, AckState, Token, Touched,
 };
 
 impl Core {
-    /// Whether no work on a shard is under way, for sure.
+    /// Returns true if all work on a shard has definitely ended.
     fn has_stopped(&self, shard: &ShardKey) -> bool {
-        !self.serving.contains_key(shard) && !self.stopping.contains(shard) && !self.unsure.contains(shard)
+        !self.serving.contains_key(shard) && !self.stopping.contains(shard) && !self.stop_failed.contains(shard)
     }
 
-    /// Whether no call for a shard is under way that another would have to wait for.
+    /// Returns true if no stop or preparation of the shard is running.
     fn is_free(&self, shard: &ShardKey) -> bool {
         !self.stopping.contains(shard) && !self.busy.contains(shard)
     }
 
-    /// Everything that follows from what is known.
+    /// Returns all actions that the current state requires.
     pub(super) fn settle(&mut self, now: Duration) -> Vec<Action> {
         let mut actions = Vec::new();
         if self.beat_due.is_some_and(|due| due <= now) {
@@ -29,7 +29,7 @@ impl Core {
             actions.push(Action::Beat { seen_revision, leaving });
         }
         if self.stream.is_some_and(|stream| stream < self.known.epoch) {
-            // It may never say so itself: a node that was left behind goes on with what it has.
+            // A node that was left behind may never report the new epoch, so replace the watch.
             self.stream = None;
             actions.push(Action::Follow(self.known.clone()));
         }
@@ -50,9 +50,9 @@ impl Core {
         actions
     }
 
-    /// Every shard of which anything is known or done.
+    /// Returns every shard for which the core has any state.
     fn all(&self) -> BTreeSet<ShardKey> {
-        let known = self.view.keys().chain(self.serving.keys()).chain(&self.unsure);
+        let known = self.view.keys().chain(self.serving.keys()).chain(&self.stop_failed);
         known
             .chain(self.preparing.keys())
             .chain(self.acks.keys())
@@ -68,7 +68,7 @@ impl Core {
             if self.keeps_serving(gate, shard, token) {
                 continue;
             }
-            let why = self.why_not(now, shard);
+            let why = self.stop_reason(now, shard);
             self.serving.remove(shard);
             self.affinity.remove(shard);
             self.stopping.insert(shard.clone());
@@ -82,9 +82,9 @@ impl Core {
             if self.serving.contains_key(shard) || !self.is_free(shard) {
                 continue;
             }
-            // What was prepared is in use from now on.
+            // The preparation is now in use.
             self.preparing.remove(shard);
-            self.unsure.remove(shard);
+            self.stop_failed.remove(shard);
             self.serving.insert(shard.clone(), token);
             if self.view.get(shard).is_some_and(|seen| seen.affinity) {
                 self.affinity.insert(shard.clone());
@@ -98,7 +98,7 @@ impl Core {
         for shard in shards {
             let seen = self.view.get(shard);
             if let Some((of, _)) = self.preparing.get(shard) {
-                // Owned already: it is begun with as soon as there is a lease.
+                // Keep it if the peer already owns the shard, which starts as soon as there is a lease.
                 let keep = seen.is_some_and(|seen| {
                     seen.mine || seen.moving.is_some_and(|moving| moving.to_me && moving.begun == *of)
                 });
@@ -124,9 +124,9 @@ impl Core {
         }
     }
 
-    /// What has to be said of a shard: of which move and step, under which token, and whether it failed.
+    /// Returns the acknowledgement that a shard needs: its move, step and token, and whether the step failed.
     fn owed(&self, shard: &ShardKey) -> Option<(u64, Step, Token, bool)> {
-        // Of an earlier epoch it would be refused: tokens hold the mesh's.
+        // Tokens contain the mesh epoch, so one from an earlier epoch would be rejected.
         let seen = self.view.get(shard).filter(|_| self.is_of_this_epoch())?;
         let Moving { begun, step, to_me } = seen.moving?;
         let failed = match step {
@@ -144,7 +144,7 @@ impl Core {
     fn acknowledge(&mut self, now: Duration, shards: &BTreeSet<ShardKey>, actions: &mut Vec<Action>) {
         for shard in shards {
             if !self.view.get(shard).is_some_and(|seen| seen.mine) {
-                self.unsure.remove(shard);
+                self.stop_failed.remove(shard);
             }
             let Some((begun, step, token, failed)) = self.owed(shard) else {
                 self.acks.remove(shard);
@@ -153,11 +153,11 @@ impl Core {
             let before = self.acks.get(shard);
             let before = before.filter(|ack| (ack.begun, ack.step) == (begun, step));
             // A takeover of the owner's name raises the token in mid-move, and the mesh refuses the older one.
-            let is_outdated = |ack: &Ack| ack.sent == Sent::Done && ack.token != token;
+            let is_outdated = |ack: &Ack| ack.sent == AckState::Done && ack.token != token;
             if before.is_some_and(|ack| !ack.is_due(now) && !is_outdated(ack)) {
                 continue;
             }
-            let sent = Sent::OnItsWay;
+            let sent = AckState::InFlight;
             self.acks.insert(
                 shard.clone(),
                 Ack {
@@ -179,8 +179,8 @@ impl Core {
 }
 
 impl Ack {
-    /// Whether it has to be sent again now.
+    /// Returns true if a retry is due.
     fn is_due(&self, now: Duration) -> bool {
-        matches!(self.sent, Sent::Again(at) if at <= now)
+        matches!(self.sent, AckState::Again(at) if at <= now)
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use proto::v1::{self, namespace::Ownership, shard::r#move::Cause};
 
-use super::{At, Core, Moving, Owner, Seen, ShardKey, Touched};
+use super::{Position, Core, Moving, Owner, ShardView, ShardKey, Touched};
 use crate::shards::{Change, Token, Update};
 
 impl Core {
@@ -19,9 +19,9 @@ impl Core {
     }
 
     /// Returns the position of a revision in the current watch.
-    fn at(&self, revision: u64) -> At {
+    fn at(&self, revision: u64) -> Position {
         let epoch = self.stream.unwrap_or_default();
-        At { epoch, revision }
+        Position { epoch, revision }
     }
 
     pub(super) fn take(&mut self, update: Update) {
@@ -52,10 +52,10 @@ impl Core {
         }
     }
 
-    /// Everything up to a revision is known. Says nothing before there is a whole view.
+    /// Records that the view is complete up to a revision. Does nothing before the first snapshot.
     ///
-    /// A watch of a later epoch that goes on without a snapshot shows that the view is part of that epoch's history: what was
-    /// cut off cannot be gone on from.
+    /// If a watch of a later epoch resumes without a snapshot, the view is part of that epoch's history. A watch cannot
+    /// resume from revisions that were cut off.
     fn reached(&mut self, revision: u64) {
         let at = self.at(revision);
         self.seen = self.seen.map(|seen| seen.max(at));
@@ -76,9 +76,9 @@ impl Core {
             to_me: moving.to == self.id,
         });
         let token = Token::from(shard.token);
-        // It came to a later epoch while the watch ran.
+        // The mesh may have reached a later epoch while the watch was running.
         self.stream = self.stream.max(Some(token.mesh_epoch));
-        let seen = Seen {
+        let seen = ShardView {
             mine: shard.owner == self.id,
             affinity,
             shard_count: shard.shard_count,

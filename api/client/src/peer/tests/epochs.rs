@@ -1,4 +1,4 @@
-//! The mesh comes to a later epoch: after a restore, whose revisions are counted from an earlier one, or a promotion.
+//! The mesh reaches a later epoch, after a promotion or after a restore that resets its revisions.
 
 use super::*;
 use crate::shards::Known;
@@ -10,7 +10,7 @@ fn of(mesh_epoch: u64, shard_epoch: u64) -> Token {
     }
 }
 
-/// The shard of peer `a`, as a node shows it whose mesh is at an epoch.
+/// Returns the shard of peer `a` at a mesh epoch.
 fn at(mesh_epoch: u64) -> v1::Shard {
     v1::Shard {
         token: Some(of(mesh_epoch, 1).into()),
@@ -41,11 +41,11 @@ fn beat(seen_revision: u64) -> Action {
 }
 
 #[test]
-fn after_a_restore_it_serves_at_revisions_that_are_lower_than_those_before() {
+fn peer_serves_at_lower_revisions_after_a_restore() {
     let mut core = serving();
     core.on(s(10), Event::Tick);
     core.on(s(10), Event::Stopped { shard: key() });
-    // A lapse at a high revision: the view has to be as late as that.
+    // The lease expires at a high revision, which the view must then reach.
     core.on(s(20), answered(s(20), LEASE, 5_000));
     assert_eq!(core.on(s(20), is(5_000, shard("a", 1))), [start(1)]);
     assert_eq!(core.on(s(30), Event::Tick), [beat(5_000), stop(Why::Lease)]);
@@ -59,7 +59,7 @@ fn after_a_restore_it_serves_at_revisions_that_are_lower_than_those_before() {
 }
 
 #[test]
-fn what_the_leader_knows_of_a_later_epoch_ends_the_watch_on_the_one_before() {
+fn later_epoch_in_a_heartbeat_replaces_the_watch() {
     let mut core = serving();
     let known = Known {
         mesh: "mesh".to_owned(),
@@ -76,37 +76,37 @@ fn what_the_leader_knows_of_a_later_epoch_ends_the_watch_on_the_one_before() {
     assert_eq!(
         core.on(s(2), whole(5, vec![at(2)])),
         [],
-        "not before it is as late as the lease"
+        "not before the view reaches the lease's revision"
     );
     let reached = Event::View(Update::Reached { revision: 6 });
     assert_eq!(core.on(s(2), reached), [start(2)]);
 }
 
 #[test]
-fn a_lease_of_the_epoch_before_is_none() {
+fn lease_of_an_earlier_epoch_is_invalid() {
     let mut core = serving();
     core.on(s(1), Event::Unanswered);
     assert_eq!(core.on(s(1), begun(2)), [beat(5), stop(Why::Epoch)]);
     core.on(s(1), Event::Stopped { shard: key() });
     assert_eq!(core.on(s(1), whole(6, vec![at(2)])), []);
-    assert_eq!(core.on(s(1), answered(s(1), LEASE, 900)), [], "of a leader that was");
+    assert_eq!(core.on(s(1), answered(s(1), LEASE, 900)), [], "the lease is from a deposed leader");
     assert_eq!(core.on(s(2), answered_at(2, s(1), LEASE, 6)), [beat(6), start(2)]);
 }
 
 #[test]
-fn a_watch_that_goes_on_in_the_later_epoch_needs_no_snapshot() {
+fn watch_resumed_in_a_later_epoch_needs_no_snapshot() {
     let mut core = serving();
     core.on(s(2), begun(2));
     core.on(s(2), Event::Stopped { shard: key() });
     core.on(s(2), answered_at(2, s(2), LEASE, 5));
     assert!(core.serving().is_empty(), "it may yet begin with a snapshot");
-    // The shard has not changed since; its token has.
+    // The shard is unchanged, but its token has the new epoch.
     let reached = Event::View(Update::Reached { revision: 5 });
     assert_eq!(core.on(s(2), reached), [start(2)]);
 }
 
 #[test]
-fn what_is_acknowledged_is_so_under_the_token_of_now() {
+fn acknowledgement_uses_the_current_token() {
     let mut core = serving();
     core.on(s(2), is(6, moving("a", 1, "b", Step::Stopping, 6)));
     core.on(s(2), answered_at(2, s(2), LEASE, 7));
@@ -124,7 +124,7 @@ fn what_is_acknowledged_is_so_under_the_token_of_now() {
 }
 
 #[test]
-fn nothing_that_is_known_of_one_mesh_counts_in_another() {
+fn no_state_carries_over_to_another_mesh() {
     let mut core = serving();
     core.on(s(2), begun(7));
     core.on(s(2), Event::Stopped { shard: key() });
@@ -136,7 +136,7 @@ fn nothing_that_is_known_of_one_mesh_counts_in_another() {
     assert_eq!(
         core.on(s(3), answered_at(7, s(2), LEASE, 900)),
         [],
-        "from the one before"
+        "the response is from the previous mesh"
     );
     assert_eq!(core.on(s(3), whole(4, vec![shard("a", 1)])), []);
     assert_eq!(core.on(s(3), answered(s(3), LEASE, 4)), [start(1)]);

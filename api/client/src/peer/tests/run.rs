@@ -1,4 +1,4 @@
-//! The peer's task, over a wire that the test holds the other end of.
+//! Tests of the peer's task over a scripted wire.
 
 use std::sync::{
     Arc,
@@ -17,13 +17,13 @@ use crate::{
     shards::{Heard, Known},
 };
 
-/// Answers every heartbeat with a lease, and hands over what else is said.
-struct Line {
+/// Grants a lease for every heartbeat, and passes acknowledgements to the test.
+struct ScriptedWire {
     acks: mpsc::UnboundedSender<AcknowledgeMoveRequest>,
     heard: Mutex<Option<mpsc::Receiver<Heard>>>,
 }
 
-impl Wire for Line {
+impl Wire for ScriptedWire {
     fn heartbeat(&self, _: HeartbeatRequest) -> BoxFuture<'static, Result<HeartbeatResponse>> {
         let answer = HeartbeatResponse {
             lease: Some(prost_types::Duration { seconds: 10, nanos: 0 }),
@@ -44,15 +44,15 @@ impl Wire for Line {
     }
 }
 
-/// Panics as often as it is told to, and says when it begins.
-struct Clumsy {
+/// A duty that panics a given number of times, and reports each start.
+struct PanickingDuty {
     started: mpsc::UnboundedSender<Token>,
-    /// Panics in the call itself, and not while it is waited for.
+    /// Panic in the call itself instead of in its future.
     at_once: bool,
     stops_well: AtomicBool,
 }
 
-impl Duty for Clumsy {
+impl Duty for PanickingDuty {
     fn prepare(&self, _: &ShardKey) -> BoxFuture<'static, std::result::Result<(), String>> {
         async { panic!("a prepare of the test") }.boxed()
     }
@@ -79,12 +79,12 @@ async fn a_call_that_panics_leaves_no_shard_behind() {
         let (tell, heard) = mpsc::channel(8);
         let (started, mut starts) = mpsc::unbounded_channel();
         let heard = Mutex::new(Some(heard));
-        let duty = Arc::new(Clumsy {
+        let duty = Arc::new(PanickingDuty {
             started,
             at_once,
             stops_well: AtomicBool::new(false),
         });
-        let peer = Peer::over(Arc::new(Line { acks, heard }), "a", Arc::clone(&duty) as _);
+        let peer = Peer::over(Arc::new(ScriptedWire { acks, heard }), "a", Arc::clone(&duty) as _);
         let serving = peer.serving();
         let (stop, stopped) = oneshot::channel::<()>();
         let running = tokio::spawn(peer.run(async move { drop(stopped.await) }));
@@ -98,13 +98,13 @@ async fn a_call_that_panics_leaves_no_shard_behind() {
         view(whole(5, vec![shard("a", 1)])).await;
         assert_eq!(starts.recv().await, Some(token(1)));
 
-        // Its stop panics: nobody says that it has ended. The move is given up, and the shard is served again.
+        // The stop panics, so it is not acknowledged. The move is cancelled, and the shard is served again.
         view(is(6, moving("a", 1, "b", Step::Stopping, 6))).await;
         view(is(7, shard("a", 1))).await;
         assert_eq!(starts.recv().await, Some(token(1)));
         assert_eq!(serving.token(&key()), Some(token(1)));
 
-        // Another that comes cannot be prepared, which is told.
+        // An incoming shard fails to prepare, and the peer reports that.
         let coming = v1::Shard {
             shard: 1,
             ..moving("b", 1, "a", Step::Preparing, 8)

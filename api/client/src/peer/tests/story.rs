@@ -1,5 +1,5 @@
-//! The peer's rules against a mesh of one shard and two peers, in which everything may be late or lost.
-//! Beside that exclusive shard, each peer owns an affinity shard that never moves.
+//! Tests the peer's rules against a model mesh with one exclusive shard and two peers. Any message may be late or lost.
+//! Each peer also owns an affinity shard that never moves.
 
 use std::collections::VecDeque;
 
@@ -20,19 +20,19 @@ fn snapshot(revision: u64, exclusive: v1::Shard) -> Event {
     whole(revision, vec![exclusive, cache(0, "a"), cache(1, "b")])
 }
 
-/// One of the two peers, and what is on its way to and from it.
+/// One of the two peers, and its messages in flight.
 struct Node {
     core: Core,
-    /// The same, but for looking at every shard at every event.
+    /// A reference core that evaluates every shard at every event.
     thorough: Core,
     name: &'static str,
-    /// Revisions that it has not seen yet.
+    /// Watch events that the peer has not received yet.
     coming: VecDeque<Event>,
-    /// It asks for another watch in place of the one that those come by.
+    /// True if the peer has requested a new watch.
     asks: bool,
-    /// Heartbeats on their way: when each was sent.
+    /// The send times of heartbeats in flight.
     beats: VecDeque<Duration>,
-    /// Answers on their way.
+    /// Responses in flight.
     answers: VecDeque<Event>,
     acks: VecDeque<Acknowledgement>,
     stops: VecDeque<ShardKey>,
@@ -96,28 +96,28 @@ impl Node {
         }
     }
 
-    /// Whether it would serve a request now, by its own clock.
+    /// Returns the token under which the peer would serve a request now, by its own clock.
     fn serves(&self, now: Duration) -> Option<Token> {
         let held = self.core.serving().get(&key()).copied()?;
         self.core.lease_until().filter(|until| now < *until).map(|_| held)
     }
 }
 
-/// The mesh's side, as the state machine and the leader's loops have it.
+/// A model of the mesh's state machine and the leader's loops.
 struct World {
     now: Duration,
     mesh_epoch: u64,
     revision: u64,
     shard: v1::Shard,
-    /// The shard as it was at each revision, from the first on.
+    /// The shard's state at each revision.
     history: Vec<v1::Shard>,
     nodes: [Node; 2],
-    /// Who served last, under which token.
+    /// The last peer that served, and its token.
     last: Option<(&'static str, Token)>,
 }
 
 #[derive(Debug, Clone)]
-enum Happens {
+enum ModelStep {
     Time(u64),
     See(usize),
     Beat(usize),
@@ -132,9 +132,9 @@ enum Happens {
     Move,
     GiveUp,
     Judge,
-    /// Another epoch, of which watches that run hear nothing.
+    /// Start a new epoch without notifying running watches.
     Promote,
-    /// The mesh goes on from so many revisions before, with another epoch, after all leases are over.
+    /// Restore the mesh to this many revisions earlier, in a new epoch, after all leases have expired.
     Restore(usize),
 }
 
@@ -161,7 +161,7 @@ impl World {
         }
     }
 
-    /// A shard under the mesh's epoch of now.
+    /// Returns the shard with the current mesh epoch.
     fn of_now(&self, mut shard: v1::Shard) -> v1::Shard {
         if let Some(token) = &mut shard.token {
             token.mesh_epoch = self.mesh_epoch;
@@ -169,7 +169,7 @@ impl World {
         shard
     }
 
-    /// A watch from its beginning.
+    /// Returns the first events of a new watch.
     fn watch(&self) -> [Event; 2] {
         let shard = self.of_now(self.shard.clone());
         [begun(self.mesh_epoch), snapshot(self.revision, shard)]
@@ -178,7 +178,7 @@ impl World {
     fn restore(&mut self, back: usize) {
         let until = self.now + LEASE + SUSPECT;
         while self.now < until {
-            self.step(Happens::Time(500));
+            self.step(ModelStep::Time(500));
         }
         self.history.truncate(self.history.len().saturating_sub(back).max(1));
         self.shard = self.history.last().unwrap().clone();
@@ -186,7 +186,7 @@ impl World {
         self.mesh_epoch += 1;
         let watch = self.watch();
         for node in &mut self.nodes {
-            // What was on its way of the watch before may still come.
+            // Events of the previous watch may still arrive.
             node.coming.extend(watch.clone());
         }
     }
@@ -199,37 +199,37 @@ impl World {
         usize::from(name == self.nodes[1].name)
     }
 
-    fn step(&mut self, happens: Happens) {
+    fn step(&mut self, happens: ModelStep) {
         let now = self.now;
         match happens {
-            Happens::Time(ms) => self.now += Duration::from_millis(ms),
-            Happens::See(at) => {
+            ModelStep::Time(ms) => self.now += Duration::from_millis(ms),
+            ModelStep::See(at) => {
                 if let Some(event) = self.nodes[at].coming.pop_front() {
                     self.nodes[at].tell(now, event);
                 }
             }
-            Happens::Beat(at) => self.beat(at),
-            Happens::LoseBeat(at) => {
+            ModelStep::Beat(at) => self.beat(at),
+            ModelStep::LoseBeat(at) => {
                 if self.nodes[at].beats.pop_front().is_some() {
                     self.nodes[at].tell(now, Event::Unanswered);
                 }
             }
-            Happens::Answer(at) => {
+            ModelStep::Answer(at) => {
                 if let Some(event) = self.nodes[at].answers.pop_front() {
                     self.nodes[at].tell(now, event);
                 }
             }
-            Happens::LoseAnswer(at) => {
+            ModelStep::LoseAnswer(at) => {
                 if self.nodes[at].answers.pop_front().is_some() {
                     self.nodes[at].tell(now, Event::Unanswered);
                 }
             }
-            Happens::Stopped(at) => {
+            ModelStep::Stopped(at) => {
                 if let Some(shard) = self.nodes[at].stops.pop_front() {
                     self.nodes[at].tell(now, Event::Stopped { shard });
                 }
             }
-            Happens::Prepared(at) => {
+            ModelStep::Prepared(at) => {
                 if let Some(begun) = self.nodes[at].preparations.pop_front() {
                     self.nodes[at].tell(
                         now,
@@ -241,31 +241,31 @@ impl World {
                     );
                 }
             }
-            Happens::Ack(at) => self.acknowledgement(at, true),
-            Happens::LoseAck(at) => self.acknowledgement(at, false),
-            Happens::Restart(at) => {
+            ModelStep::Ack(at) => self.acknowledgement(at, true),
+            ModelStep::LoseAck(at) => self.acknowledgement(at, false),
+            ModelStep::Restart(at) => {
                 let (shard, watch) = (self.shard.clone(), self.watch());
                 let node = &mut self.nodes[at];
                 let mut fresh = Node::new(node.name, shard);
                 fresh.coming = watch.into();
                 (fresh.heard, fresh.suspected, fresh.dead) = (node.heard, node.suspected, node.dead);
-                // What the old process had sent still arrives, and what it acknowledged was true of it.
+                // Messages from the old process still arrive, and its acknowledgements were true when sent.
                 fresh.acks = std::mem::take(&mut node.acks);
                 *node = fresh;
             }
-            Happens::Move => self.begin(),
-            Happens::GiveUp => {
+            ModelStep::Move => self.begin(),
+            ModelStep::GiveUp => {
                 if self.shard.moving.is_some() {
                     self.put(shard(&self.shard.owner.clone(), self.epoch()));
                 }
             }
-            Happens::Judge => self.judge(),
-            Happens::Promote => {
+            ModelStep::Judge => self.judge(),
+            ModelStep::Promote => {
                 self.mesh_epoch += 1;
                 self.revision += 1;
                 self.history.push(self.shard.clone());
             }
-            Happens::Restore(back) => self.restore(back),
+            ModelStep::Restore(back) => self.restore(back),
         }
         for at in 0..2 {
             self.nodes[at].tell(self.now, Event::Tick);
@@ -283,7 +283,7 @@ impl World {
         node.heard = now;
         let alive = node.suspected.is_none() && !node.dead;
         let lease = if alive { LEASE } else { Duration::ZERO };
-        // Two in a row would make it alive again; one does here, which is harder on the peer.
+        // The real mesh needs two heartbeats to revive a peer. One is enough here, which is the harder case.
         (node.suspected, node.dead) = (None, false);
         node.answers.push_back(answered_at(epoch, sent, lease, revision));
     }
@@ -300,7 +300,7 @@ impl World {
         }
     }
 
-    /// The next acknowledgement of a node's is sent, and arrives or does not.
+    /// Delivers or loses a node's next acknowledgement.
     fn acknowledgement(&mut self, at: usize, arrives: bool) {
         let Some(ack) = self.nodes[at].acks.pop_front() else {
             return;
@@ -380,33 +380,33 @@ impl World {
     }
 }
 
-fn happens() -> impl Strategy<Value = Happens> {
+fn happens() -> impl Strategy<Value = ModelStep> {
     let at = || 0..2_usize;
     prop_oneof![
-        6 => (1_u64..3_000).prop_map(Happens::Time),
-        1 => (3_000_u64..12_000).prop_map(Happens::Time),
-        8 => at().prop_map(Happens::See),
-        8 => at().prop_map(Happens::Beat),
-        1 => at().prop_map(Happens::LoseBeat),
-        8 => at().prop_map(Happens::Answer),
-        1 => at().prop_map(Happens::LoseAnswer),
-        5 => at().prop_map(Happens::Stopped),
-        5 => at().prop_map(Happens::Prepared),
-        5 => at().prop_map(Happens::Ack),
-        1 => at().prop_map(Happens::LoseAck),
-        1 => at().prop_map(Happens::Restart),
-        3 => Just(Happens::Move),
-        1 => Just(Happens::GiveUp),
-        5 => Just(Happens::Judge),
-        1 => Just(Happens::Promote),
-        1 => (0..20_usize).prop_map(Happens::Restore),
+        6 => (1_u64..3_000).prop_map(ModelStep::Time),
+        1 => (3_000_u64..12_000).prop_map(ModelStep::Time),
+        8 => at().prop_map(ModelStep::See),
+        8 => at().prop_map(ModelStep::Beat),
+        1 => at().prop_map(ModelStep::LoseBeat),
+        8 => at().prop_map(ModelStep::Answer),
+        1 => at().prop_map(ModelStep::LoseAnswer),
+        5 => at().prop_map(ModelStep::Stopped),
+        5 => at().prop_map(ModelStep::Prepared),
+        5 => at().prop_map(ModelStep::Ack),
+        1 => at().prop_map(ModelStep::LoseAck),
+        1 => at().prop_map(ModelStep::Restart),
+        3 => Just(ModelStep::Move),
+        1 => Just(ModelStep::GiveUp),
+        5 => Just(ModelStep::Judge),
+        1 => Just(ModelStep::Promote),
+        1 => (0..20_usize).prop_map(ModelStep::Restore),
     ]
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(2_000))]
 
-    /// Whatever is late or lost, no two serve at once, and tokens grow from owner to owner.
+    /// Despite delays and losses, two peers never serve at once, and tokens increase from owner to owner.
     #[test]
     fn no_two_serve_one_shard(story in prop::collection::vec(happens(), 1..200)) {
         let mut world = World::new();
@@ -418,19 +418,19 @@ proptest! {
     // Each case adds 2,800 steps to its story.
     #![proptest_config(ProptestConfig::with_cases(500))]
 
-    /// Once everything arrives, the owner serves, whatever was before.
+    /// Once all messages are delivered, the owner serves, regardless of earlier faults.
     #[test]
-    fn in_the_end_somebody_serves(story in prop::collection::vec(happens(), 1..100)) {
+    fn owner_eventually_serves(story in prop::collection::vec(happens(), 1..100)) {
         let mut world = World::new();
         story.into_iter().for_each(|next| world.step(next));
         for _ in 0..200 {
-            world.step(Happens::Time(250));
+            world.step(ModelStep::Time(250));
             for at in [0, 1] {
-                for next in [Happens::See(at), Happens::Beat(at), Happens::Answer(at), Happens::Stopped(at), Happens::Prepared(at), Happens::Ack(at)] {
+                for next in [ModelStep::See(at), ModelStep::Beat(at), ModelStep::Answer(at), ModelStep::Stopped(at), ModelStep::Prepared(at), ModelStep::Ack(at)] {
                     world.step(next);
                 }
             }
-            world.step(Happens::Judge);
+            world.step(ModelStep::Judge);
         }
         prop_assert!(world.last.is_some());
         let serving: Vec<_> = world.nodes.iter().filter(|node| node.serves(world.now).is_some()).collect();

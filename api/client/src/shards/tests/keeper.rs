@@ -1,4 +1,4 @@
-//! The task that keeps a map, with a disk and a mesh that take their time.
+//! Tests of the keeper task with a slow disk and a slow mesh.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -18,22 +18,22 @@ use tokio::{
 use super::{
     super::{
         Heard, Options, Start,
-        keep::{About, Shared},
-        keeper::{Keeper, Outside, WRITE_EVERY, WRITE_IDLE_EVERY},
+        keep::{MapStatus, Shared},
+        keeper::{Keeper, KeeperIo, WRITE_EVERY, WRITE_IDLE_EVERY},
     },
     *,
 };
 use crate::{Error, Result};
 
-/// Namespaces that can be counted, and a disk that tells of every write and waits where it is told to.
+/// Scripted shard counts, and a disk that reports every write and can hang.
 struct World {
     counts: BTreeMap<&'static str, Count>,
     wrote: mpsc::UnboundedSender<Saved>,
-    /// Every write waits for a word, or for nobody to be there to give it.
+    /// If set, every write waits for a message or for the sender to be dropped.
     hangs: Option<Mutex<std::sync::mpsc::Receiver<()>>>,
 }
 
-impl Outside for World {
+impl KeeperIo for World {
     fn count(&self, namespace: &str) -> BoxFuture<'static, Result<Count>> {
         let count = self.counts.get(namespace).copied();
         async move { count.ok_or_else(|| Error::deadline("it is being deleted", "")) }.boxed()
@@ -43,15 +43,15 @@ impl Outside for World {
         // The last write may come after the test has dropped its receiver.
         drop(self.wrote.send(saved.clone()));
         if let Some(hangs) = &self.hangs {
-            // An error says that nobody is there.
+            // An error means that the sender was dropped.
             let _ = hangs.lock().recv();
         }
         Ok(())
     }
 }
 
-/// A keeper that runs.
-pub(super) struct Kept {
+/// A running keeper.
+pub(super) struct RunningKeeper {
     shared: Arc<Shared>,
     tell: mpsc::Sender<Heard>,
     written: mpsc::UnboundedReceiver<Saved>,
@@ -59,7 +59,7 @@ pub(super) struct Kept {
     task: JoinHandle<()>,
 }
 
-impl Kept {
+impl RunningKeeper {
     fn start(hangs: Option<std::sync::mpsc::Receiver<()>>, start: Start, view: View) -> Self {
         let (wrote, written) = mpsc::unbounded_channel();
         let world = World {
@@ -69,7 +69,7 @@ impl Kept {
         };
         let (tell, heard) = mpsc::channel(8);
         let (stop, stopped) = watch::channel(false);
-        let shared = Shared::new(view, About::default());
+        let shared = Shared::new(view, MapStatus::default());
         let options = Options {
             cache: Some("shards".into()),
             ..Options::default()
@@ -89,7 +89,7 @@ impl Kept {
     }
 
     pub(super) fn map(&self) -> ShardMap {
-        let kept = super::super::keep::Kept::reading(Arc::clone(&self.shared));
+        let kept = super::super::keep::MapHandle::reading(Arc::clone(&self.shared));
         ShardMap { kept }
     }
 
@@ -122,30 +122,30 @@ pub(super) fn orders(revision: u64) -> Update {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_disk_that_hangs_keeps_nothing_from_the_map() {
+async fn hung_disk_does_not_delay_updates() {
     let (release, hangs) = std::sync::mpsc::channel();
-    let mut kept = Kept::start(Some(hangs), Start::default(), View::default());
+    let mut kept = RunningKeeper::start(Some(hangs), Start::default(), View::default());
     kept.begins("mesh", 1).await;
     kept.hears(orders(20)).await;
     assert_eq!(kept.written.recv().await.unwrap().revision, 20);
-    // That write does not end. The map goes on, and the file is written no second time beside it.
+    // The write hangs. The map keeps updating, and no second write starts.
     kept.hears(is(shard("orders", 1, "b", 2, 21), 21)).await;
     kept.reaches(21).await;
     assert_eq!(owner(&kept.shared.view.load(), 1).as_deref(), Some("b"));
-    // The next one is due meanwhile, and the keeper has had its turn to see that.
+    // The next write becomes due, and the keeper gets a chance to notice.
     tokio::time::advance(2 * WRITE_EVERY).await;
     tokio::task::yield_now().await;
     kept.hears(is(shard("orders", 1, "c", 3, 22), 22)).await;
     kept.reaches(22).await;
     release.send(()).unwrap();
-    // One that was begun beside the first would have the map as it was then.
+    // A concurrent write would have saved an older map.
     assert_eq!(kept.written.recv().await.unwrap().revision, 22);
     drop(release);
 }
 
 #[tokio::test(start_paused = true)]
 async fn while_nothing_changes_the_file_is_written_once_a_minute() {
-    let mut kept = Kept::start(None, Start::default(), View::default());
+    let mut kept = RunningKeeper::start(None, Start::default(), View::default());
     kept.begins("mesh", 1).await;
     kept.hears(orders(20)).await;
     assert_eq!(kept.written.recv().await.unwrap().revision, 20);
@@ -156,7 +156,7 @@ async fn while_nothing_changes_the_file_is_written_once_a_minute() {
     }
     let written: Vec<_> = std::iter::from_fn(|| kept.written.try_recv().ok()).collect();
     assert_eq!(written.len(), 2);
-    // What it came to since is written when it ends.
+    // The latest state is written on shutdown.
     kept.stop.send_replace(true);
     kept.task.await.unwrap();
     assert_eq!(kept.written.recv().await.unwrap().revision, 20 + seconds);
@@ -164,7 +164,7 @@ async fn while_nothing_changes_the_file_is_written_once_a_minute() {
 
 #[tokio::test(start_paused = true)]
 async fn a_namespace_that_cannot_be_counted_holds_up_no_other() {
-    let kept = Kept::start(None, Start::default(), View::default());
+    let kept = RunningKeeper::start(None, Start::default(), View::default());
     kept.begins("mesh", 1).await;
     let deleted = |namespace: &str| shard(namespace, 0, "a", 1, 10);
     let Update::Whole { revision, mut shards } = orders(20) else {
@@ -179,7 +179,7 @@ async fn a_namespace_that_cannot_be_counted_holds_up_no_other() {
     };
     tokio::time::timeout(Duration::from_secs(1), located).await.unwrap();
     assert!(kept.shared.about.lock().trouble.is_some());
-    // Once they are gone, everything can be located that is there.
+    // Once those namespaces are gone, the map is complete.
     let gone = |namespace: &str| Change::Gone {
         namespace: namespace.to_owned(),
         shard: 0,
@@ -189,15 +189,15 @@ async fn a_namespace_that_cannot_be_counted_holds_up_no_other() {
     kept.reaches(21).await;
 }
 
-/// Says how many shards there were when it was asked, a while after that.
+/// Returns scripted shard counts after a delay.
 struct Slow(Mutex<VecDeque<Count>>);
 
-impl Outside for Slow {
+impl KeeperIo for Slow {
     fn count(&self, _: &str) -> BoxFuture<'static, Result<Count>> {
         let count = self.0.lock().pop_front();
         async move {
             tokio::time::sleep(Duration::from_secs(5)).await;
-            count.ok_or_else(|| Error::deadline("nobody is left to say", ""))
+            count.ok_or_else(|| Error::deadline("no scripted count is left", ""))
         }
         .boxed()
     }
@@ -208,13 +208,13 @@ impl Outside for Slow {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_count_that_comes_late_is_not_taken_for_another_namespace_of_that_name() {
+async fn late_count_is_ignored_for_a_recreated_namespace() {
     let old = Count { shards: 4, created: 9 };
     let new = Count { shards: 8, created: 39 };
     let slow = Slow(Mutex::new(VecDeque::from([old, new])));
     let (tell, heard) = mpsc::channel(8);
     let (_stop, stopped) = watch::channel(false);
-    let shared = Shared::new(View::default(), About::default());
+    let shared = Shared::new(View::default(), MapStatus::default());
     let options = Options::default();
     let keeper = Keeper::new(Arc::new(slow), options, Start::default(), heard, Arc::clone(&shared));
     tokio::spawn(keeper.run(stopped));
@@ -226,7 +226,7 @@ async fn a_count_that_comes_late_is_not_taken_for_another_namespace_of_that_name
     };
     hears(orders(20)).await;
     tokio::time::sleep(Duration::from_secs(1)).await;
-    // While the answer is on its way the namespace goes, and another comes.
+    // While the response is in flight, the namespace is deleted and recreated.
     let gone = |shard| Change::Gone {
         namespace: "orders".to_owned(),
         shard,
@@ -255,7 +255,7 @@ async fn a_count_that_comes_late_is_not_taken_for_another_namespace_of_that_name
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_file_of_another_mesh_gives_way_to_the_mesh() {
+async fn cache_file_of_another_mesh_is_replaced() {
     let mut view = View::restored(3, 100);
     view.take(Update::Whole {
         revision: 100,
@@ -272,7 +272,7 @@ async fn a_file_of_another_mesh_gives_way_to_the_mesh() {
         known: known("another", 3),
         revision: 100,
     };
-    let mut kept = Kept::start(None, start, view);
+    let mut kept = RunningKeeper::start(None, start, view);
     kept.begins("mesh", 1).await;
     kept.hears(orders(20)).await;
     kept.reaches(20).await;

@@ -8,7 +8,7 @@ use std::{
 use tokio::time::{Instant, sleep};
 
 use super::{
-    keeper::{Kept, orders},
+    keeper::{RunningKeeper, orders},
     *,
 };
 use crate::{
@@ -30,8 +30,8 @@ fn moved_to(owner: &str, revision: u64) -> Heard {
     ))
 }
 
-async fn start() -> (Kept, Router) {
-    let kept = Kept::empty();
+async fn start() -> (RunningKeeper, Router) {
+    let kept = RunningKeeper::empty();
     kept.deliver(heard(orders(20))).await;
     let router = Router::from_map(kept.map(), "orders");
     (kept, router)

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{keeper::Kept, *};
+use super::{keeper::RunningKeeper, *};
 use crate::{
     Error,
     shards::{Start, resume::Cursor, shard_of},
@@ -65,7 +65,7 @@ fn state(cursor: &Cursor, map: &ShardMap) -> Value {
 #[tokio::test(start_paused = true)]
 async fn watches_resume_and_refuse_older_state() {
     for case in list(&load("resume")["cases"]) {
-        let (name, kept, mut cursor) = (&case["name"], Kept::empty(), Cursor::new(Start::default()));
+        let (name, kept, mut cursor) = (&case["name"], RunningKeeper::empty(), Cursor::new(Start::default()));
         for step in list(&case["steps"]) {
             if let Some(message) = step.get("message") {
                 let events = cursor.advance(proto::json::from_slice(message.to_string().as_bytes()).unwrap());
