@@ -11,7 +11,7 @@ use std::{
 
 use raft::env::Clock;
 
-/// Where simulated wall clocks begin: 2030-01-01 UTC, in ms since 1970.
+/// The start of simulated wall time: 2030-01-01 UTC, in ms since 1970.
 pub const EPOCH_MS: u64 = 1_893_456_000_000;
 
 thread_local! {
@@ -23,13 +23,13 @@ pub(crate) fn set_stepped(now: Duration) {
     STEPPED.set(now);
 }
 
-/// Time since the simulation began. Zero where none is running.
+/// Returns the time since the simulation began, or zero outside a simulation.
 #[must_use]
 pub fn now() -> Duration {
     turmoil::sim_elapsed().unwrap_or_else(|| STEPPED.get())
 }
 
-/// The clocks of one node. Monotonic time is that of the simulation; the wall clock may be off.
+/// The clocks of one node. Monotonic time is the simulation's time, and the wall clock may be skewed.
 #[derive(Debug)]
 pub struct SimClock {
     ahead_ms: Arc<AtomicI64>,
@@ -37,7 +37,7 @@ pub struct SimClock {
 }
 
 impl SimClock {
-    /// Clocks whose wall time is ahead of the simulation's by this many milliseconds, which may be changed at any time.
+    /// Creates clocks whose wall time is ahead by `ahead_ms`. The offset may be changed at any time.
     #[must_use]
     pub fn ahead_by(ahead_ms: Arc<AtomicI64>) -> Self {
         Self {
@@ -49,7 +49,7 @@ impl SimClock {
 
 impl Clock for SimClock {
     fn monotonic(&self) -> Duration {
-        // While a crashed node's tasks are dropped there is no simulated time: time stands still then.
+        // Simulated time is unavailable while a crashed node's tasks are dropped, so return the last value then.
         let us = u64::try_from(now().as_micros()).unwrap_or(u64::MAX);
         Duration::from_micros(self.last_us.fetch_max(us, Ordering::Relaxed).max(us))
     }

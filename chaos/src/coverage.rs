@@ -1,4 +1,4 @@
-//! Whether a story was one: a run in which nothing went wrong, or nothing was done, proves nothing and fails.
+//! Coverage checks. A run without effective faults or without enough operations proves nothing, and fails.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -8,50 +8,50 @@ use crate::{
     schedule::Kind,
 };
 
-/// The fewest operations that have to be acknowledged while nothing is wrong.
+/// Minimum number of operations acknowledged outside faults.
 pub const CALM_MIN: usize = 100;
-/// The fewest operations that have to be acknowledged in all.
+/// Minimum total number of acknowledged operations.
 pub const ACKNOWLEDGED_MIN: usize = 300;
 
-/// The fewest times that leadership has to be won, by whomever.
+/// Minimum number of terms with a leader.
 pub const TERMS_MIN: usize = 2;
 
-/// A fault as it happened.
+/// The record of one injected fault.
 #[derive(Debug, Clone)]
-pub struct Happened {
-    /// What was scheduled.
+pub struct InjectedFault {
+    /// The scheduled kind.
     pub kind: Kind,
-    /// When it began.
+    /// Start time.
     pub from: Duration,
-    /// When it was mended.
+    /// Time at which it was healed.
     pub to: Duration,
-    /// What it did, for people.
+    /// A description of its effect.
     pub effect: String,
-    /// Whether it had any.
+    /// True if it had an effect.
     pub fired: bool,
 }
 
-/// What a story covered.
+/// The coverage of one run.
 #[derive(Debug, Clone, Default)]
 pub struct Coverage {
-    /// Acknowledged operations, begun and ended while nothing was wrong.
+    /// Acknowledged operations that overlapped no fault.
     pub calm: usize,
     /// Acknowledged operations.
     pub acknowledged: usize,
     /// All operations.
     pub operations: usize,
-    /// How often leadership was won.
+    /// Number of terms with a leader.
     pub terms: usize,
-    /// How often each kind of fault fired.
+    /// Number of times that each kind of fault fired.
     pub fired: BTreeMap<&'static str, u64>,
-    /// What is missing.
+    /// The coverage requirements that were not met.
     pub gaps: Vec<String>,
 }
 
 impl Coverage {
-    /// Measures a story.
+    /// Measures the coverage of a run.
     #[must_use]
-    pub fn of(record: &Record, faults: &[Happened], findings: &[(&'static str, Findings)]) -> Self {
+    pub fn of(record: &Record, faults: &[InjectedFault], findings: &[(&'static str, Findings)]) -> Self {
         let operations = &record.operations;
         let acknowledged = |operation: &&Operation| operation.outcome.is_acknowledged();
         let calm = |operation: &&Operation| {
@@ -107,7 +107,7 @@ impl Coverage {
         }
         coverage
     }
-    /// Counts a fault that happens all the time, besides those on the schedule.
+    /// Counts a background fault, which is not on the schedule.
     pub fn background(&mut self, word: &'static str, fired: u64) {
         self.fired.insert(word, fired);
         if fired == 0 {

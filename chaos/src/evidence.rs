@@ -1,19 +1,19 @@
-//! What the invariants look at: the record of the story, and every node as it stood at the end.
+//! The input of the invariants: the history of a run, and the final state of every node.
 
 use std::{collections::BTreeMap, collections::BTreeSet, sync::Arc, time::Duration};
 
 use raft::{Error, Handle};
 use statemachine::{Hash, NodeId, Position, Recorded, Revision};
 
-use crate::{history::Record, majority::Spell, restored::Restored, single::Survivor};
+use crate::{history::Record, majority::Interval, restored::Restored, single::Survivor};
 
 /// Units read at once.
 const PAGE: usize = 512;
 
-/// A node at the end, read from what it serves: its state, and every history row of its state store.
+/// A node's final state, with every history row of its state store.
 #[derive(Debug, Clone)]
 pub struct Node {
-    /// Which.
+    /// The node's id.
     pub id: NodeId,
     /// The mesh's position.
     pub position: Position,
@@ -23,22 +23,22 @@ pub struct Node {
     pub chain: Hash,
     /// The head of the cluster partition's own audit chain, and its length.
     pub cluster: (Hash, u64),
-    /// Every revision from the first, in order; those below the floor from what was published while they were kept.
+    /// Every revision from the first, in order. Those below the floor come from the archive of published revisions.
     pub units: Vec<Arc<Recorded>>,
-    /// Where its history begins.
+    /// The oldest revision of its history.
     pub floor: Revision,
-    /// The first revision that it has a row of, read from the floor on.
+    /// The first revision at or above the floor for which it has a row.
     pub first_row: Option<Revision>,
-    /// Whether it shows anything below the floor.
+    /// True if it returns any revision below the floor.
     pub shows_below_floor: bool,
-    /// Who votes.
+    /// The voters.
     pub voters: BTreeSet<NodeId>,
-    /// Who was removed, by id.
+    /// The removed nodes, in order of id.
     pub removed: Vec<NodeId>,
 }
 
 impl Node {
-    /// Reads a node; what it has let go of is taken from the archive.
+    /// Reads a node. Compacted revisions are taken from `archive`.
     ///
     /// # Errors
     /// Its history could not be read.
@@ -73,7 +73,7 @@ impl Node {
         })
     }
 
-    /// All of one revision.
+    /// Returns the unit of a revision.
     #[must_use]
     pub fn unit(&self, revision: Revision) -> Option<&Arc<Recorded>> {
         let at = usize::try_from(revision.0.checked_sub(1)?).ok()?;
@@ -82,7 +82,7 @@ impl Node {
             .filter(|recorded| recorded.unit.position.revision == revision)
     }
 
-    /// The audit chain after a revision; of revision 0, before all history, the empty one.
+    /// Returns the audit chain after a revision. Revision 0 has the empty chain.
     #[must_use]
     pub fn chain_at(&self, revision: Revision) -> Option<Hash> {
         if revision == Revision(0) {
@@ -92,36 +92,36 @@ impl Node {
     }
 }
 
-/// A node whose disks were replaced by empty ones, and that the others had to rebuild.
+/// A node whose disks were replaced by empty ones, so that the others had to rebuild it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rebuilt {
     /// The node.
     pub node: NodeId,
-    /// When it could be rebuilt: it ran, and the faults that would have prevented it had ended.
+    /// The time from which a rebuild was possible: the node was running, and blocking faults had ended.
     pub from: Duration,
-    /// How long it took from then on; `None` if it was given up.
+    /// The duration of the rebuild from then, or `None` if it timed out.
     pub took: Option<Duration>,
 }
 
-/// Everything there is to judge a story by.
+/// All data that the invariants check.
 #[derive(Debug, Clone, Default)]
 pub struct Evidence {
-    /// What was done and seen.
+    /// The history of the run.
     pub record: Record,
     /// The nodes, in order of id.
     pub nodes: Vec<Node>,
-    /// Nodes that could not be read at the end, or did not come to agree, and why.
+    /// Errors about nodes that were unreadable at the end, or did not converge.
     pub missing: Vec<String>,
-    /// The longest time that a message between two nodes takes.
+    /// Maximum latency between two nodes.
     pub latency_max: Duration,
-    /// Who has to vote in the end.
+    /// The expected final voters.
     pub voters: BTreeSet<NodeId>,
-    /// Who was removed, and when that was acknowledged.
+    /// The removed nodes, each with the time at which its removal was acknowledged.
     pub removed: Vec<(NodeId, Duration)>,
-    /// What became of each backup.
+    /// The result of restoring each backup.
     pub backups: Vec<Restored>,
-    /// When a majority of the voters was fit and connected, and clients wrote.
-    pub majorities: Vec<Spell>,
+    /// The intervals in which clients wrote and a majority of the voters was healthy and connected.
+    pub majorities: Vec<Interval>,
     /// The nodes that were rebuilt.
     pub rebuilt: Vec<Rebuilt>,
     /// Copies that were recovered alone, with the outcome.
@@ -129,8 +129,8 @@ pub struct Evidence {
 }
 
 impl Evidence {
-    /// The node with the longest history: what really happened, as far as the cluster knows. Whether the others agree
-    /// is for other invariants.
+    /// Returns the node with the longest history, which serves as the reference. Other invariants check that the rest
+    /// agree with it.
     #[must_use]
     pub fn longest(&self) -> Option<&Node> {
         self.nodes.iter().max_by_key(|node| node.units.len())

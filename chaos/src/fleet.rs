@@ -1,13 +1,14 @@
-//! A fleet of data-plane peers that do everything but serve: thousands of them in one process, over real connections to a
-//! mesh that runs.
+//! Simulates thousands of data-plane peers in one process, over real connections to a running mesh. They do everything
+//! except serve requests.
 //!
-//! Each peer is the SDK's own ([`api_client::Peer`]) with a credential of its own; many share a connection. What it would do
-//! with its shards is noted by [`watchman`], which asks of every shard, at every moment, who would serve a request for it:
-//! two at once, a token that does not grow, and a shard that nobody serves for too long are violations. [`peer`] makes peers
-//! that are slow, silent, dumb or dead for a while, and one that goes on serving although it said that it stopped: the
-//! watchman has to see that one. [`load`] gives each shard a cost, which its owner reports.
+//! Each peer is an SDK [`api_client::Peer`] with its own credential, and many peers share a connection. [`watchman`]
+//! tracks which peer would serve each shard at any moment. It reports a shard with two servers, a fencing token that
+//! does not increase, and a shard that stays unserved too long.
 //!
-//! Read [`play`] first. What is asked of a fleet while it runs is in [`orders`].
+//! [`peer`] can make a peer slow, mute, partitioned or dead. It can also plant a peer that keeps serving after it
+//! acknowledged a stop, which the watchman must detect. [`load`] gives each shard a cost, which its owner reports.
+//!
+//! Start reading at [`play`]. [`orders`] lists the commands for a running fleet.
 
 pub mod load;
 pub mod options;

@@ -1,4 +1,4 @@
-//! Everything that was done and seen in a story, in the one order in which it happened.
+//! The history of a run: all operations and events, in one total order.
 
 use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
@@ -7,14 +7,14 @@ use statemachine::{Hash, NodeId, Recorded, Revision, audit};
 
 use crate::{clock, port::PeerSeen};
 
-/// What a client asks for.
+/// A client's request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Call {
     /// Registers a peer.
     Register(String),
-    /// Takes a peer away.
+    /// Deregisters a peer.
     Deregister(String),
-    /// Writes a value that no other operation writes, into a label of a peer; where an ETag is given, only onto that.
+    /// Writes a unique value to a label of a peer. If an ETag is given, the write is conditional on it.
     Write {
         /// The peer.
         peer: String,
@@ -31,7 +31,7 @@ pub enum Call {
     Undrain(String),
     /// Reads a peer, linearizably.
     Read(String),
-    /// Reads a peer as one node has it.
+    /// Reads a peer from one node's local state.
     ReadLocal(String),
 }
 
@@ -55,21 +55,21 @@ impl fmt::Display for Call {
     }
 }
 
-/// How an operation ended, as its client knows it.
+/// The outcome of an operation, as its client knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// It took effect at this revision, after which the audit chain is this, where that was told.
+    /// It took effect at this revision. Includes the audit chain after it, if the response had one.
     Applied(Revision, Option<Hash>),
-    /// An earlier attempt was answered at `of`; this one at `at`.
+    /// A retry, recorded at `at`, of an attempt that was decided at `of`.
     Replayed {
-        /// Where the retry was recorded.
+        /// The revision of the retry.
         at: Revision,
-        /// Where the first attempt was.
+        /// The revision of the first attempt.
         of: Revision,
     },
-    /// It was refused with this code, at this revision, where that was told.
+    /// It was rejected with this code. Includes the revision, if the response had one.
     Rejected(Option<Revision>, String),
-    /// What a read saw: the revision, the audit chain after it where that was told, and the peer.
+    /// The result of a read: the revision, the audit chain after it if known, and the peer.
     Seen(Revision, Option<Hash>, Option<PeerSeen>),
     /// It certainly did not and will not take effect.
     Failed(String),
@@ -78,7 +78,7 @@ pub enum Outcome {
 }
 
 impl Outcome {
-    /// Whether the cluster answered it.
+    /// Returns true if the cluster gave a definite response.
     #[must_use]
     pub fn is_acknowledged(&self) -> bool {
         match self {
@@ -116,21 +116,21 @@ pub struct Operation {
     pub client: String,
     /// The idempotency key; also the value that a write writes. Unique.
     pub key: String,
-    /// What was asked.
+    /// The request.
     pub call: Call,
-    /// Place of its beginning in the order of everything.
+    /// Sequence number of its invocation in the history.
     pub invoked: u64,
-    /// Place of its end; none while it runs.
+    /// Sequence number of its completion, or `None` while it runs.
     pub completed: Option<u64>,
-    /// When it began.
+    /// Start time.
     pub began: Duration,
-    /// When it ended.
+    /// End time.
     pub ended: Duration,
-    /// The node that gave the last answer.
+    /// The node that sent the last response.
     pub node: Option<NodeId>,
-    /// How often it was sent.
+    /// Number of attempts.
     pub attempts: u32,
-    /// How it ended; unknown while it runs.
+    /// The outcome. It is unknown while the operation runs.
     pub outcome: Outcome,
 }
 
@@ -150,12 +150,12 @@ impl Operation {
     }
 }
 
-/// What one life of a node published about a revision.
+/// A revision as one process of a node published it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Published {
     /// The node.
     pub node: NodeId,
-    /// Which of its lives.
+    /// The number of the node's process start.
     pub life: u64,
     /// The revision.
     pub revision: Revision,
@@ -166,32 +166,32 @@ pub struct Published {
 /// A node that stopped by itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stopped {
-    /// Which.
+    /// The node.
     pub node: NodeId,
-    /// Why.
+    /// The reason.
     pub why: String,
-    /// Whether the reason was that it is no member any more.
+    /// True if it stopped because it was removed from the cluster.
     pub removed: bool,
 }
 
 impl Stopped {
-    /// Whether this node stopped because it was removed.
+    /// Returns true if this is `node`, and it stopped because it was removed.
     #[must_use]
     pub fn is_removal_of(&self, node: NodeId) -> bool {
         self.removed && self.node == node
     }
 
-    /// In one line.
+    /// Describes the stop in one line.
     #[must_use]
     pub fn line(&self) -> String {
         format!("n{} stopped by itself: {}", self.node, self.why)
     }
 }
 
-/// A node was seen to lead for the first time in a term.
+/// The first observation of a node as leader in a term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Led {
-    /// When.
+pub struct LeaderChange {
+    /// The time.
     pub at: Duration,
     /// The term.
     pub term: u64,
@@ -199,12 +199,12 @@ pub struct Led {
     pub node: NodeId,
 }
 
-/// One line of a story.
+/// One line of a run's log.
 #[derive(Debug, Clone)]
 pub struct Line {
-    /// When.
+    /// The time.
     pub at: Duration,
-    /// What.
+    /// The text.
     pub text: String,
 }
 
@@ -215,37 +215,36 @@ struct Inner {
     published: Vec<Published>,
     archive: BTreeMap<Revision, Arc<Recorded>>,
     leaders: BTreeMap<u64, Vec<NodeId>>,
-    led: Vec<Led>,
+    led: Vec<LeaderChange>,
     stopped: Vec<Stopped>,
     lines: Vec<Line>,
 }
 
-/// The record of a story. Cloning shares it.
+/// Records the history of a run. Clones share it.
 #[derive(Debug, Clone, Default)]
 pub struct History(Arc<Mutex<Inner>>);
 
-/// What a finished story leaves behind.
+/// The history of a finished run.
 #[derive(Debug, Clone, Default)]
 pub struct Record {
-    /// Every operation, in order of beginning.
+    /// Every operation, in order of invocation.
     pub operations: Vec<Operation>,
-    /// What nodes published, in order.
+    /// The revisions that nodes published, in order.
     pub published: Vec<Published>,
-    /// Who was seen to lead in each term.
+    /// The observed leaders of each term.
     pub leaders: BTreeMap<u64, Vec<NodeId>>,
-    /// The same, in order of time.
-    pub led: Vec<Led>,
-    /// What the first node to publish each revision published: history from the first revision on, also where nodes have
-    /// let go of it.
+    /// The observed leaders in order of time.
+    pub led: Vec<LeaderChange>,
+    /// Each revision as first published by any node. It includes revisions that the nodes have since compacted.
     pub archive: BTreeMap<Revision, Arc<Recorded>>,
     /// Nodes that stopped by themselves, and why.
     pub stopped: Vec<Stopped>,
-    /// Everything that happened, for people.
+    /// The human-readable log.
     pub lines: Vec<Line>,
 }
 
 impl Record {
-    /// A hash over every line: two runs of one story have the same.
+    /// Returns a hash of the log. Two runs of one seed have the same hash.
     #[must_use]
     pub fn hash(&self) -> Hash {
         let lines: Vec<_> = self
@@ -259,7 +258,7 @@ impl Record {
 }
 
 impl History {
-    /// Notes that an operation begins; answers its number.
+    /// Records the start of an operation. Returns its number.
     pub fn invoke(&self, client: &str, key: String, call: Call) -> usize {
         let mut inner = self.0.lock();
         let invoked = inner.next;
@@ -279,7 +278,7 @@ impl History {
         inner.operations.len() - 1
     }
 
-    /// Notes that an operation ended.
+    /// Records the end of an operation.
     pub fn complete(&self, number: usize, node: Option<NodeId>, attempts: u32, outcome: Outcome) {
         let mut inner = self.0.lock();
         let completed = inner.next;
@@ -296,7 +295,7 @@ impl History {
         inner.lines.push(Line { at: clock::now(), text });
     }
 
-    /// Notes what one life of a node published.
+    /// Records a revision that one process of a node published.
     pub fn published(&self, node: NodeId, life: u64, recorded: Arc<Recorded>) {
         let mut inner = self.0.lock();
         let revision = recorded.unit.position.revision;
@@ -309,20 +308,20 @@ impl History {
         inner.archive.entry(revision).or_insert(recorded);
     }
 
-    /// Notes that a node leads.
+    /// Records that a node is the leader.
     pub fn leads(&self, node: NodeId, term: u64) {
         let mut inner = self.0.lock();
         let leaders = inner.leaders.entry(term).or_default();
         if !leaders.contains(&node) {
             leaders.push(node);
             let at = clock::now();
-            inner.led.push(Led { at, term, node });
+            inner.led.push(LeaderChange { at, term, node });
             let text = format!("n{node} leads in term {term}");
             inner.lines.push(Line { at: clock::now(), text });
         }
     }
 
-    /// Notes that a node stopped by itself, and whether because it was removed.
+    /// Records that a node stopped by itself, and whether it was removed.
     pub fn stopped(&self, node: NodeId, why: &str, removed: bool) {
         let why = why.to_owned();
         let stopped = Stopped { node, why, removed };
@@ -330,18 +329,18 @@ impl History {
         self.0.lock().stopped.push(stopped);
     }
 
-    /// Whether a node has stopped because it was removed.
+    /// Returns true if a node has stopped because it was removed.
     #[must_use]
     pub fn is_removed(&self, node: NodeId) -> bool {
         self.0.lock().stopped.iter().any(|stopped| stopped.is_removal_of(node))
     }
 
-    /// Notes anything else.
+    /// Adds a line to the log.
     pub fn line(&self, at: Duration, text: String) {
         self.0.lock().lines.push(Line { at, text });
     }
 
-    /// How many operations were acknowledged so far.
+    /// Returns the number of acknowledged operations so far.
     #[must_use]
     pub fn acknowledged(&self) -> usize {
         let inner = self.0.lock();
@@ -352,7 +351,7 @@ impl History {
             .count()
     }
 
-    /// Takes the record out; what is noted afterwards is lost.
+    /// Takes the record. Anything recorded afterwards is not part of it.
     #[must_use]
     pub fn take(&self) -> Record {
         let Inner {

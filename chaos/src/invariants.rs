@@ -1,7 +1,7 @@
-//! What must hold at the end of every story, whatever went wrong in it. One file each.
+//! The invariants that must hold at the end of every run, one per file.
 //!
-//! An invariant looks at the evidence only, knows nothing of faults or planted bugs, and says how much it checked: a
-//! check of nothing is no check.
+//! An invariant uses only the evidence, and knows nothing of faults or planted bugs. It counts its checks, so that a
+//! run in which it checked nothing can fail.
 
 mod acknowledged;
 mod audit_chain;
@@ -21,22 +21,22 @@ use crate::evidence::Evidence;
 
 pub use liveness::{Silence, rebuilt_within, silences, write_within};
 
-/// The most violations that one invariant reports.
+/// Maximum number of violations that one invariant reports.
 const REPORTED_MAX: usize = 10;
 
-/// What an invariant found.
+/// The result of one invariant.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Findings {
-    /// How many things it looked at.
+    /// Number of checks made.
     pub checked: usize,
-    /// What is wrong, the first few.
+    /// The first violations.
     pub violations: Vec<String>,
-    /// How many more there are.
+    /// Number of further violations.
     pub suppressed: usize,
 }
 
 impl Findings {
-    /// Counts one check, and notes what is wrong where it did not hold.
+    /// Counts one check, and records a violation unless `holds`.
     pub(crate) fn check(&mut self, holds: bool, wrong: impl FnOnce() -> String) {
         self.checked += 1;
         if holds {
@@ -50,10 +50,10 @@ impl Findings {
     }
 }
 
-/// An invariant: its name and how it is checked.
+/// An invariant's name and check function.
 pub type Invariant = (&'static str, fn(&Evidence) -> Findings);
 
-/// All of them.
+/// All invariants.
 pub const ALL: &[Invariant] = &[
     ("acknowledged", acknowledged::check),
     ("audit-chain", audit_chain::check),

@@ -1,23 +1,24 @@
 //! Deterministic simulation of a cluster under faults.
 //!
-//! One seed is one story: three or five nodes on a simulated network and simulated disks, one more that takes the place of one,
-//! clients that write and read, operators that compact, back up and move leadership, faults
-//! on a schedule that follows from the seed, and at the end the questions that must have one answer. The same seed
-//! gives the same story, to the last byte of its log, so a failure can be looked at as often as it takes.
+//! A seed determines one run. A run has three or five nodes on a simulated network and disks, and a spare node that
+//! replaces one. Clients write and read, while operators compact, take backups and transfer leadership. Faults follow a
+//! schedule, and invariants are checked at the end. The same seed gives the same log, byte for byte, so any failure can
+//! be replayed.
 //!
-//! What runs is what ships: the whole of a node ([`::node::Node`]) with consensus, leader loops and API, and for half of the
-//! clients the SDK; the others talk to consensus directly, to be told more than an API tells. What is simulated is what
-//! those stand on: disks ([`raft::engine::memory`]), connections
-//! ([`network`]), clocks ([`clock`]) and randomness. A simulation needs a thread to itself and sets nothing global, but
-//! run one seed per process: a story then cannot depend on what ran before it.
+//! The simulation runs production code: a whole node ([`::node::Node`]) with consensus, controllers and API. Half of
+//! the clients use the SDK. The others call consensus directly, which reveals more than the API. Only disks
+//! ([`raft::engine::memory`]), connections ([`network`]), clocks ([`clock`]) and randomness are simulated.
+//!
+//! A simulation needs its own thread and sets no global state. Still, run one seed per process, so that a run cannot
+//! depend on earlier ones.
 //!
 //! Start reading at [`run`], then [`invariants`]. [`run::rebalance`] is a second scenario, for the rebalancer.
 //! [`regions`] simulates several clusters and their failovers.
 //!
-//! One part has nothing simulated but the peers: [`fleet`] plays data-plane peers against a mesh that runs (`meshkit-fleet`).
+//! [`fleet`] (`meshkit-fleet`) simulates only data-plane peers, against a real running mesh.
 //!
-//! Deliberately not here: tests of running processes (`jepsen-style-tests`), and any fault that only an operating
-//! system can have.
+//! This crate must not contain tests of real processes (see `jepsen-style-tests`), or faults that need a real operating
+//! system.
 
 pub mod clock;
 pub mod coverage;

@@ -19,43 +19,44 @@ use tracing_subscriber::{EnvFilter, fmt::format::Writer, fmt::time::FormatTime};
 
 /// Deterministic simulation of a cluster under faults.
 ///
-/// Exit codes: 0 every invariant held · 1 one did not, or the simulation failed · 2 usage · 3 too little was covered.
+/// Exit codes: 0 every invariant held · 1 a violation, or the simulation failed · 2 usage error · 3 insufficient
+/// coverage.
 #[derive(Parser)]
 #[command(name = "meshkit-chaos", version)]
 struct Arguments {
     #[command(subcommand)]
-    command: What,
+    command: Mode,
 }
 
 #[derive(Subcommand)]
-enum What {
-    /// Tells the story of one seed.
+enum Mode {
+    /// Runs one seed.
     Run {
-        /// Everything follows from it.
+        /// The seed that determines the whole run.
         #[arg(long)]
         seed: u64,
         /// Shows every operation, fault and change of leader.
         #[arg(long)]
         trace: bool,
-        /// Puts a bug in, to see it found.
+        /// Plants a bug that an invariant has to find.
         #[arg(long)]
         plant: Option<Plant>,
-        /// Shows the nodes' own logs on stderr: `debug`, `meshkit_raft=debug,openraft=info` …
+        /// Shows the nodes' logs on stderr, such as `debug` or `meshkit_raft=debug,openraft=info`.
         #[arg(long)]
         log: Option<String>,
     },
-    /// Runs many seeds, each in a process of its own.
+    /// Runs many seeds, each in its own process.
     Seeds {
         /// The first seed.
         #[arg(long, default_value_t = 0)]
         from: u64,
-        /// How many.
+        /// The number of seeds.
         #[arg(long, default_value_t = 20)]
         count: u64,
-        /// How many at a time.
+        /// The number of seeds that run at once.
         #[arg(long, default_value_t = 2)]
         jobs: usize,
-        /// Puts a bug in, to see it found.
+        /// Plants a bug that an invariant has to find.
         #[arg(long)]
         plant: Option<Plant>,
     },
@@ -120,20 +121,20 @@ struct RebalanceArguments {
 
 fn main() -> ExitCode {
     let outcome = match Arguments::parse().command {
-        What::Run {
+        Mode::Run {
             seed,
             trace,
             plant,
             log,
         } => one(run::Options { seed, plant }, trace, log.as_deref()),
-        What::Seeds {
+        Mode::Seeds {
             from,
             count,
             jobs,
             plant,
         } => many(from, count, jobs, &format!("run{}", report::plant_flag(plant))),
-        What::Rebalance(arguments) => run_rebalance(&arguments),
-        What::Regions(arguments) => run_regions(&arguments),
+        Mode::Rebalance(arguments) => run_rebalance(&arguments),
+        Mode::Regions(arguments) => run_regions(&arguments),
     };
     outcome.unwrap_or_else(|error| {
         writeln!(io::stderr(), "meshkit-chaos: {error}").ok();
@@ -157,9 +158,9 @@ fn start_log(log: Option<&str>) -> Result<(), Box<dyn std::error::Error>> {
 
 fn one(options: run::Options, trace: bool, log: Option<&str>) -> Outcome {
     start_log(log)?;
-    let story = run::run(options)?;
-    report::write(&mut io::stdout().lock(), &story, trace)?;
-    Ok(exit_code(story.held(), &story.coverage.gaps))
+    let result = run::run(options)?;
+    report::write(&mut io::stdout().lock(), &result, trace)?;
+    Ok(exit_code(result.held(), &result.coverage.gaps))
 }
 
 fn run_rebalance(arguments: &RebalanceArguments) -> Outcome {
@@ -236,7 +237,7 @@ fn many(from: u64, count: u64, jobs: usize, command: &str) -> Outcome {
     Ok(ExitCode::from(u8::from(!failed.is_empty())))
 }
 
-/// Times of log lines, as the simulation has them.
+/// Stamps log lines with simulated time.
 struct Simulated;
 
 impl FormatTime for Simulated {

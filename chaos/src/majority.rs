@@ -1,46 +1,46 @@
-//! Times at which a cluster could serve: a majority of its voters was fit and fully connected.
+//! The intervals in which a cluster could serve: a majority of its voters was healthy and fully connected.
 
 use std::{collections::BTreeSet, time::Duration};
 
 use statemachine::NodeId;
 
-/// A time during which a majority of the voters was fit and connected.
+/// An interval in which a majority of the voters was healthy and connected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Spell {
-    /// Since when.
+pub struct Interval {
+    /// Its start.
     pub from: Duration,
-    /// Until when.
+    /// Its end.
     pub to: Duration,
 }
 
-/// Notes when there is such a majority.
+/// Records the intervals with such a majority.
 #[derive(Debug, Default)]
 pub struct Watch {
     since: Option<Duration>,
-    spells: Vec<Spell>,
+    spells: Vec<Interval>,
 }
 
 impl Watch {
-    /// Notes if there is one now.
+    /// Records whether a majority exists now.
     pub fn note(&mut self, now: Duration, there: bool) {
         match (self.since, there) {
             (None, true) => self.since = Some(now),
             (Some(from), false) => {
-                self.spells.push(Spell { from, to: now });
+                self.spells.push(Interval { from, to: now });
                 self.since = None;
             }
             (None, false) | (Some(_), true) => {}
         }
     }
 
-    /// All of them; one that lasts ends now.
-    pub fn end(&mut self, now: Duration) -> Vec<Spell> {
+    /// Returns all intervals. An open one ends now.
+    pub fn end(&mut self, now: Duration) -> Vec<Interval> {
         self.note(now, false);
         std::mem::take(&mut self.spells)
     }
 }
 
-/// Returns true if some of the fit nodes are a majority of each of these sets of voters, and all reach one another.
+/// Returns true if some healthy nodes are all connected to one another, and form a majority of each set of voters.
 #[must_use]
 pub fn exists(voters: &[BTreeSet<NodeId>], fit: &[NodeId], connected: impl Fn(NodeId, NodeId) -> bool) -> bool {
     let majority = |group: &[NodeId]| {
@@ -48,7 +48,7 @@ pub fn exists(voters: &[BTreeSet<NodeId>], fit: &[NodeId], connected: impl Fn(No
             .iter()
             .all(|set| group.iter().filter(|node| set.contains(node)).count() > set.len() / 2)
     };
-    // Few nodes: every group of them can be looked at.
+    // There are few nodes, so try every subset.
     (0..1_u32 << fit.len()).any(|chosen| {
         let group: Vec<_> = fit
             .iter()
@@ -73,12 +73,12 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_has_to_be_connected_with_itself_and_no_more() {
+    fn majority_needs_connectivity_only_among_its_members() {
         let voters = [nodes(&[1, 2, 3, 4, 5]).into_iter().collect()];
         let all = nodes(&[1, 2, 3, 4, 5]);
         assert!(exists(&voters, &all, |_, _| true));
         assert!(!exists(&voters, &all[..2], |_, _| true));
-        // 1 reaches 2 alone; 2, 3 and 4 reach each other; 5 reaches none.
+        // Node 1 reaches only 2; 2, 3 and 4 reach each other; 5 reaches none.
         let partial = |a: NodeId, b: NodeId| matches!((a.0.min(b.0), a.0.max(b.0)), (1, 2) | (2, 3) | (2, 4) | (3, 4));
         assert!(exists(&voters, &all, partial));
         assert!(!exists(&voters, &nodes(&[1, 2, 3, 5]), partial));

@@ -60,13 +60,13 @@ pub fn host(node: NodeId) -> String {
     format!("n{node}")
 }
 
-/// The node of a name, where it is one.
+/// Returns the node that has this host name, if any.
 #[must_use]
 pub fn node_of(host: &str) -> Option<NodeId> {
     host.strip_prefix('n')?.parse().ok()
 }
 
-/// Who a host of the simulated network proves to be: a node, or a client of its own name.
+/// Returns the identity of a simulated host: a node, or a client with the host's name.
 fn identity(host: &str) -> PeerIdentity {
     let uri = match node_of(host) {
         Some(node) => format!("spiffe://{MESH}/cluster/{CLUSTER}/node/{node}"),
@@ -81,25 +81,26 @@ pub fn client_uri(client: &str) -> String {
     format!("spiffe://{MESH}/client/{client}")
 }
 
-/// From one node to another.
+/// A directed link from one node to another.
 pub type Direction = (NodeId, NodeId);
 
-/// The links between nodes: which are cut, and which are slow for large messages. Turmoil drops what is sent into a cut
-/// one; here it is counted, as proof that the cut was felt.
+/// The state of the links between nodes: cut, or throttled for large messages.
+///
+/// Turmoil drops traffic on a cut link. This type counts it, to prove that the cut had an effect.
 #[derive(Debug, Default)]
 pub struct Links {
     cut: Mutex<BTreeMap<Direction, u64>>,
-    /// Bytes of large messages that each connection to a node carries in a second, if that is limited.
+    /// The bandwidth limit for large messages on each connection to a node, in bytes per second.
     thin: Mutex<BTreeMap<NodeId, u64>>,
 }
 
 impl Links {
-    /// Notes that a link is cut in one direction.
+    /// Records that a link is cut in one direction.
     pub fn cut(&self, link: Direction) {
         self.cut.lock().insert(link, 0);
     }
 
-    /// Notes that it is whole again. Returns how many writes and dials were lost in it.
+    /// Records that a link is healed. Returns the number of writes and dials that it lost.
     pub fn heal(&self, link: Direction) -> u64 {
         self.cut.lock().remove(&link).unwrap_or(0)
     }
@@ -111,13 +112,13 @@ impl Links {
         !cut.contains_key(&(a, b)) && !cut.contains_key(&(b, a))
     }
 
-    /// How many writes and dials were lost so far in links that are cut now.
+    /// Returns the number of writes and dials lost so far on the links that are currently cut.
     pub fn lost(&self) -> u64 {
         self.cut.lock().values().sum()
     }
 
-    /// Limits what each connection to a node carries of large messages, in bytes a second; `None` lifts the limit.
-    /// Heartbeats and votes are small, and not held up.
+    /// Limits the bandwidth for large messages on each connection to a node, in bytes per second. `None` lifts the
+    /// limit. Heartbeats and votes are small, so they are not delayed.
     pub fn set_thin(&self, to: NodeId, bytes_per_s: Option<u64>) {
         let mut thin = self.thin.lock();
         match bytes_per_s {
@@ -174,9 +175,9 @@ pub struct SimListen {
     pub node: NodeId,
     /// The links that its connections use.
     pub links: Arc<Links>,
-    /// Where it listens.
+    /// The bound listener.
     pub listener: TcpListener,
-    /// What is spoken there.
+    /// The protocol of this listener.
     pub transport: Transport,
 }
 
@@ -243,7 +244,7 @@ impl Links {
     }
 }
 
-/// Larger writes are sent in pieces of this size over a link that is slowed down.
+/// On a throttled link, larger writes are sent in pieces of this size.
 const PIECE_BYTES: usize = 1 << 10;
 
 /// A connection between two nodes.
@@ -252,7 +253,7 @@ struct Link {
     links: Arc<Links>,
     from: NodeId,
     to: NodeId,
-    /// Set while the last piece takes its time.
+    /// The delay for the last piece, while it lasts.
     busy: Option<Pin<Box<Sleep>>>,
 }
 

@@ -45,7 +45,7 @@ use crate::{
     workload::CLIENTS,
 };
 
-/// A machine: its disks outlive its processes.
+/// A simulated machine. Its disks outlive its processes.
 pub struct Machine {
     /// Its node.
     pub id: NodeId,
@@ -53,13 +53,13 @@ pub struct Machine {
     pub log: Disk,
     /// The disk of the state.
     pub state: Disk,
-    /// How far its wall clock is ahead, in ms.
+    /// The offset of its wall clock, in ms.
     pub clock_ahead_ms: Arc<AtomicI64>,
-    /// What is left on its disk.
+    /// The free space on its disk.
     pub space: Arc<Space>,
-    /// What runs on it now.
+    /// The Raft handle of the running process, if any.
     pub handle: Mutex<Option<Handle>>,
-    /// What operators ask of it.
+    /// The operators' pending orders.
     pub orders: Orders,
     /// The number of data-plane peers that it accepts.
     peers: u16,
@@ -67,14 +67,14 @@ pub struct Machine {
     seed: u64,
     plant: Option<Plant>,
     lives: AtomicU64,
-    /// How often its disks were replaced, and how many lives it had had by then.
+    /// The number of disk replacements, and the number of process starts before the last one.
     replaced: Mutex<(u64, u64)>,
     links: Arc<Links>,
     history: History,
 }
 
 impl Machine {
-    /// A machine with empty disks, in the story of a seed.
+    /// Creates a machine with empty disks.
     #[must_use]
     pub fn new(
         id: NodeId,
@@ -85,7 +85,7 @@ impl Machine {
         plant: Option<Plant>,
     ) -> Self {
         let (log, state) = (Disk::new(Store::Log), Disk::new(Store::State));
-        // Every synced write of the log takes its time: how long is set as the story goes on.
+        // Every synced log write is delayed. The run changes the delay over time.
         log.inject(Fault::Slow, u64::MAX);
         if let Some(plant) = plant {
             plant.put_onto(&log, &state);
@@ -115,7 +115,7 @@ impl Machine {
         Self { peers, ..self }
     }
 
-    /// Puts empty disks in. No process may run on it.
+    /// Replaces both disks with empty ones. No process may be running.
     pub fn replace_disks(&self) {
         self.log.replace();
         self.state.replace();
@@ -129,7 +129,7 @@ impl Machine {
     /// Runs a process on the machine, until the simulation kills it or it stops by itself.
     ///
     /// # Errors
-    /// A bug in the simulation itself.
+    /// The simulation itself has a bug.
     pub async fn run(self: Arc<Self>) -> Result<(), Box<dyn Error>> {
         let life = self.lives.fetch_add(1, Ordering::Relaxed) + 1;
         self.history
@@ -221,15 +221,15 @@ impl Machine {
     }
 }
 
-/// The space on a simulated disk: as much as a test says.
+/// The free space on a simulated disk, which a test controls.
 #[derive(Debug)]
 pub struct Space {
-    /// What is left beside the reserve.
+    /// The free bytes, excluding the reserve.
     free_bytes: AtomicU64,
     reserved_bytes: AtomicU64,
 }
 
-/// What a simulated disk has when nothing else is said.
+/// The default free space of a simulated disk.
 const PLENTY: u64 = 1 << 40;
 
 impl Default for Space {
@@ -242,13 +242,13 @@ impl Default for Space {
 }
 
 impl Space {
-    /// Leaves next to nothing, or plenty again.
+    /// Makes the disk nearly full, or restores its free space.
     pub fn set_short(&self, short: bool) {
         self.free_bytes
             .store(if short { 1 << 20 } else { PLENTY }, Ordering::Relaxed);
     }
 
-    /// Returns true if next to nothing is left.
+    /// Returns true if the disk is nearly full.
     #[must_use]
     pub fn is_short(&self) -> bool {
         self.free_bytes.load(Ordering::Relaxed) < PLENTY
@@ -273,10 +273,10 @@ impl disk::Disk for Space {
     }
 }
 
-/// Entries after which a log is cut.
+/// Number of entries after which a log is compacted.
 pub const LOG_ENTRIES: u64 = 50;
 
-/// Timeouts as in production; everything that happens only now and then in production happens often here.
+/// Returns a node's configuration. Timeouts are as in production, but rare events such as snapshots happen often.
 fn config(node: NodeId, topology: Topology) -> Config {
     let mut config = Config::default();
     config.node.id = node.0;
@@ -294,7 +294,7 @@ fn config(node: NodeId, topology: Topology) -> Config {
     config.raft.snapshot_entries = LOG_ENTRIES;
     config.raft.log_entries_kept = LOG_ENTRIES / 5;
     config.raft.log_purge_entries_min = LOG_ENTRIES / 10;
-    // Many pieces to a snapshot, and none that a slow link holds up for long.
+    // Small chunks give many per snapshot, and none blocks a slow link for long.
     config.raft.snapshot_chunk_bytes = 8 << 10;
     config.raft.append_entries_max = 64;
     config.storage.state_flush_interval_ms = 700;
@@ -303,7 +303,7 @@ fn config(node: NodeId, topology: Topology) -> Config {
     config
 }
 
-/// Every client may do everything, under its own name. A data-plane peer acts only for itself.
+/// Makes every client an admin under its own name. A data-plane peer acts only for itself.
 pub(crate) fn authenticator(cluster: &str) -> Result<Authenticator, Box<dyn Error>> {
     let binding = |number| {
         let client = format!("c{number}");
@@ -329,7 +329,7 @@ pub(crate) fn authenticator(cluster: &str) -> Result<Authenticator, Box<dyn Erro
     )?)
 }
 
-/// Notes what the node publishes.
+/// Records the revisions that the node publishes.
 async fn publish(handle: Handle, life: u64, history: History) {
     let mut units = handle.units();
     loop {
@@ -341,7 +341,7 @@ async fn publish(handle: Handle, life: u64, history: History) {
     }
 }
 
-/// Notes when the node leads.
+/// Records the terms in which the node leads.
 async fn lead(handle: Handle, history: History) {
     let mut status = handle.watch_status();
     loop {

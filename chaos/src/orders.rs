@@ -1,6 +1,6 @@
-//! What an operator asks of a node, carried out by the node itself: changes of members and leader, compaction, backups.
+//! Operator orders that a node executes: membership changes, leadership transfers, compaction and backups.
 //!
-//! An order is given to one process and dies with it; whoever gave it sees that it is gone and gives it again.
+//! An order belongs to one process and is lost if that process dies. The operator then repeats it.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -22,61 +22,61 @@ use crate::{
     topology::Topology,
 };
 
-/// How long carrying out one order may take.
+/// Timeout for one order.
 pub const WITHIN: Duration = Duration::from_secs(5);
-/// How often a node looks for orders.
+/// Interval at which a node polls for orders.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
-/// What is younger than this is not compacted away: no client repeats what is older.
+/// History younger than this is not compacted. No client retries an older request.
 const KEPT_MS: u64 = 8_000;
-/// The most entries that a learner may be behind to be made a voter.
+/// Maximum lag, in entries, at which a learner is promoted.
 const LAG_MAX: u64 = 200;
-/// How old a backup is that is planted.
+/// The age of a backup under the `stale-backup` bug.
 const STALE_BY: Duration = Duration::from_millis(1_500);
-/// What an invited node proves it by.
+/// The join secret of an invited node.
 const SECRET: &[u8] = b"an invitation";
 
-/// What is asked.
+/// An operator's order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Order {
-    /// Of the leader: let this node join.
+    /// To the leader: invite this node.
     Invite(NodeId),
-    /// Of a node that was invited: join.
+    /// To an invited node: join.
     Join,
-    /// Of the leader: let this learner vote, once it is close behind.
+    /// To the leader: promote this learner once it has nearly caught up.
     Promote(NodeId),
-    /// Of the leader: take this node out for good.
+    /// To the leader: remove this node permanently.
     Remove(NodeId),
-    /// Of the leader: hand leadership to another.
+    /// To the leader: transfer leadership.
     Transfer,
-    /// Of the leader: let go of history that nobody asks for any more.
+    /// To the leader: compact history that no client needs any more.
     Compact,
-    /// Of any node: make a backup that holds everything acknowledged before.
+    /// To any node: take a backup that has every write acknowledged so far.
     Backup,
 }
 
-/// What came of it.
+/// The result of a successful order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Done {
-    /// It is so now.
+    /// The change was made.
     Changed,
-    /// History begins here now.
+    /// The new floor of history.
     Floor(Revision),
     /// A backup.
-    Backup(Taken),
+    Backup(TakenBackup),
 }
 
-/// A backup, as it was taken.
+/// A backup and its expected content.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Taken {
-    /// Whose.
+pub struct TakenBackup {
+    /// The node that it was taken from.
     pub node: NodeId,
-    /// What it has to hold: a linearizable read saw this revision, and this audit chain, before it began.
+    /// The revision and audit chain that it must contain. A linearizable read saw them before the backup began.
     pub seen: (Revision, Hash),
     /// The file.
     pub bytes: Vec<u8>,
 }
 
-/// How an order ended.
+/// The result of an order.
 pub type Ended = Result<Done, String>;
 
 #[derive(Debug, Default)]
@@ -86,12 +86,12 @@ struct Queue {
     under_way: BTreeMap<u64, Option<Ended>>,
 }
 
-/// The orders of one machine. Cloning shares them.
+/// The order queue of one machine. Clones share it.
 #[derive(Debug, Clone, Default)]
 pub struct Orders(Arc<Mutex<Queue>>);
 
 impl Orders {
-    /// Gives an order to the process that runs; answers its number.
+    /// Queues an order for the running process. Returns its number.
     pub fn give(&self, order: Order) -> u64 {
         let mut queue = self.0.lock();
         queue.given += 1;
@@ -101,19 +101,19 @@ impl Orders {
         number
     }
 
-    /// Whether there is nothing to wait for any more: it ended, or its process did.
+    /// Returns true if the order has finished or its process has died.
     #[must_use]
     pub fn is_over(&self, number: u64) -> bool {
         self.0.lock().under_way.get(&number).is_none_or(Option::is_some)
     }
 
-    /// How it ended; none where that is not known, and will not be.
+    /// Takes the order's result. Returns `None` if there is none, in which case the order is forgotten.
     #[must_use]
     pub fn take(&self, number: u64) -> Option<Ended> {
         self.0.lock().under_way.remove(&number).flatten()
     }
 
-    /// Forgets everything: the process that was asked is gone.
+    /// Drops all orders, because their process has died.
     pub fn clear(&self) {
         let mut queue = self.0.lock();
         queue.waiting.clear();
@@ -131,7 +131,7 @@ impl Orders {
     }
 }
 
-/// Carries orders out until it is dropped.
+/// Executes orders until the future is dropped.
 pub async fn serve(orders: Orders, handle: Handle, topology: Topology, plant: Option<Plant>) {
     loop {
         while let Some((number, order)) = orders.next() {
@@ -145,7 +145,7 @@ pub async fn serve(orders: Orders, handle: Handle, topology: Topology, plant: Op
     }
 }
 
-/// Where a node is reached.
+/// Returns a node's addresses.
 #[must_use]
 pub fn endpoint(node: NodeId) -> Endpoint {
     Endpoint {
@@ -156,7 +156,7 @@ pub fn endpoint(node: NodeId) -> Endpoint {
 
 async fn perform(handle: &Handle, order: Order, topology: Topology, plant: Option<Plant>) -> Ended {
     let deadline = Instant::now() + WITHIN;
-    let told = |error: Error| error.to_string();
+    let describe = |error: Error| error.to_string();
     match order {
         Order::Invite(node) => invite(handle, node, deadline).await,
         Order::Join => {
@@ -176,19 +176,19 @@ async fn perform(handle: &Handle, order: Order, topology: Topology, plant: Optio
                 return Err(format!("n{node} is behind by {lag:?}"));
             }
             let promoted = handle.add_voter(node, deadline).await;
-            promoted.map(|()| Done::Changed).map_err(told)
+            promoted.map(|()| Done::Changed).map_err(describe)
         }
         Order::Remove(node) => {
             let (actor, reason) = ("operator".to_owned(), "simulation".to_owned());
             let removed = handle.remove_node(node, actor, reason, false, deadline).await;
-            removed.map(|()| Done::Changed).map_err(told)
+            removed.map(|()| Done::Changed).map_err(describe)
         }
         Order::Transfer => {
             let handed = handle.transfer_leadership(None, deadline).await;
-            handed.map(|()| Done::Changed).map_err(told)
+            handed.map(|()| Done::Changed).map_err(describe)
         }
         Order::Compact => compact(handle, deadline).await,
-        Order::Backup => back_up(handle, plant, deadline).await.map_err(told),
+        Order::Backup => back_up(handle, plant, deadline).await.map_err(describe),
     }
 }
 
@@ -218,7 +218,7 @@ async fn compact(handle: &Handle, deadline: Instant) -> Ended {
     let command = CompactHistory {
         mesh: record.id.clone(),
         to: kept.map_err(|error| error.to_string())?,
-        // In production keys are remembered for longer than a story lasts, and what they refer to is kept.
+        // Production retains idempotency keys, and the history that they refer to, for longer than a run lasts.
         to_mesh_time_ms: 0,
     };
     let request = Request {
@@ -264,7 +264,7 @@ async fn back_up(handle: &Handle, plant: Option<Plant>, deadline: Instant) -> Re
     while let Some(piece) = backup.next().await? {
         bytes.extend_from_slice(&piece);
     }
-    Ok(Done::Backup(Taken {
+    Ok(Done::Backup(TakenBackup {
         node: handle.node(),
         seen,
         bytes,

@@ -1,4 +1,4 @@
-//! Bugs that are put in on purpose, to see that the invariants find them. Off unless asked for.
+//! Planted bugs, which show that the invariants detect real defects. They are off by default.
 
 use clap::ValueEnum;
 use raft::{
@@ -11,38 +11,38 @@ use statemachine::{Command, Entry, NodeId, Revision, cluster};
 /// A bug to plant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Plant {
-    /// Every disk reports synced writes as durable and makes none so: what a forgotten fsync does.
+    /// Every disk reports synced writes as durable without making them so, like a missing fsync.
     LyingSync,
-    /// The same, on the log's disks only.
+    /// Like `lying-sync`, but only on the log's disks.
     LyingLogSync,
-    /// One node applies compactions otherwise than the others.
+    /// One node applies compactions differently from the others.
     UnevenFloor,
-    /// A removed node comes off the membership, and not onto the list of removed ones.
+    /// A removed node leaves the membership, but is not added to the list of removed nodes.
     ForgottenRemoval,
-    /// A backup shows the mesh as it was some time before it was asked for.
+    /// A backup shows the mesh as it was before the backup was requested.
     StaleBackup,
-    /// The end of a log that a power cut has torn is taken for damage.
+    /// A log tail that a power cut has torn is treated as corruption.
     RefusedTornLog,
     /// A log is purged as if no node were being rebuilt.
     HastyPurge,
     /// A node that is recovered alone right after it installed a snapshot writes behind a gap in its log.
     GapInLog,
-    /// Heartbeats, leases and elections do not allow for the round trips between the nodes, and a leader that no majority
-    /// confirms does not step down.
+    /// Heartbeats, leases and elections ignore the round trips between the nodes, and a leader without a quorum does
+    /// not step down.
     FixedTimeouts,
-    /// A leader that no majority confirms does not step down.
+    /// A leader without a quorum does not step down.
     StubbornLeader,
-    /// Leadership is handed over without asking whether the other node can lead.
+    /// Leadership is transferred without checking that the target can lead.
     BlindHandover,
 }
 
 /// The node whose compactions are wrong.
 const UNEVEN: NodeId = NodeId(2);
-/// A node that never was.
-const NOBODY: NodeId = NodeId(99);
+/// A node that does not exist.
+const UNKNOWN_NODE: NodeId = NodeId(99);
 
 impl Plant {
-    /// Changes how the disks of a machine behave.
+    /// Plants the bug in a machine's disks.
     pub fn put_onto(self, log: &Disk, state: &Disk) {
         match self {
             Self::LyingSync => {
@@ -62,7 +62,7 @@ impl Plant {
         }
     }
 
-    /// Changes how a node that has just started works.
+    /// Plants the bug in a node that has just started.
     pub fn put_into(self, handle: &Handle) {
         match self {
             Self::UnevenFloor if handle.node() == UNEVEN => tamper(handle, |entry| {
@@ -74,7 +74,7 @@ impl Plant {
             }),
             Self::ForgottenRemoval => tamper(handle, |entry| {
                 if let Entry::Cluster(cluster::Command::RemoveNode { node, .. }) = entry {
-                    *node = NOBODY;
+                    *node = UNKNOWN_NODE;
                 }
             }),
             Self::HastyPurge => ignore_rebuilds(handle, true),

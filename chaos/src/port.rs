@@ -1,7 +1,7 @@
-//! What clients and nodes say to each other in the simulation, and the node's side of it.
+//! The simulation's direct client protocol, and its server side.
 //!
-//! A stand-in for the API, one frame each way on a plain stream: enough to lose requests and answers as a real
-//! connection does, and no more. Idempotency, ETags and everything else that matters is the state machine's.
+//! It stands in for the API, with one frame each way on a plain stream. That is enough to lose requests and responses
+//! as a real connection does. The state machine implements idempotency, ETags and all other semantics.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -20,30 +20,30 @@ use turmoil::net::{TcpListener, TcpStream};
 
 use crate::workload::VALUE;
 
-/// The largest frame.
+/// Maximum size of a frame.
 const FRAME_BYTES_MAX: usize = 1 << 20;
 
 /// A request.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub enum Ask {
+pub enum ClientRequest {
     /// Commits a command.
     Propose {
-        /// Who asks.
+        /// The client's identity and idempotency key.
         origin: Box<Origin>,
-        /// On what condition.
+        /// The preconditions.
         conditions: Conditions,
-        /// What.
+        /// The command.
         command: Box<Command>,
-        /// How long the node may take.
+        /// The timeout on the node.
         within_ms: u64,
     },
     /// Reads a peer.
     Read {
         /// The peer.
         peer: PeerId,
-        /// Whether to see every write acknowledged before; otherwise what the node has.
+        /// True for a linearizable read, false for a local one.
         linearizable: bool,
-        /// How long the node may take.
+        /// The timeout on the node.
         within_ms: u64,
     },
 }
@@ -55,7 +55,7 @@ pub struct PeerSeen {
     pub version: u64,
     /// ETag of the record.
     pub etag: String,
-    /// The label that writes write.
+    /// The value of the register label.
     pub value: Option<String>,
     /// The status.
     pub status: String,
@@ -72,31 +72,31 @@ impl From<&Peer> for PeerSeen {
     }
 }
 
-/// What became of a command that was recorded.
+/// The outcome of a recorded command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Became {
+pub enum CommandOutcome {
     /// It took effect.
     Applied,
-    /// It was a retry of what was answered there.
+    /// It was a retry of the command at this revision.
     Replayed(Revision),
-    /// It was refused, with this code.
+    /// It was rejected with this code.
     Rejected(String),
 }
 
-/// An answer.
+/// A response.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum Reply {
     /// The command was recorded.
-    Recorded(Revision, Hash, Became),
-    /// What was read.
+    Recorded(Revision, Hash, CommandOutcome),
+    /// The result of a read.
     Read(Revision, Hash, Option<PeerSeen>),
-    /// Ask the leader.
+    /// The node is not the leader. Includes the leader, if known.
     NotLeader(Option<NodeId>),
-    /// It could not be done.
+    /// The request failed.
     Failed {
-        /// For people.
+        /// The error message.
         why: String,
-        /// Whether it may have been done nevertheless.
+        /// True if it may have taken effect anyway.
         maybe_applied: bool,
     },
 }
@@ -114,7 +114,7 @@ pub async fn send<T: Serialize>(stream: &mut TcpStream, message: &T) -> io::Resu
 /// Receives one frame.
 ///
 /// # Errors
-/// The stream broke or ended, or what came is no such message.
+/// The stream broke or ended, or the frame cannot be decoded.
 pub async fn receive<T: DeserializeOwned>(stream: &mut TcpStream) -> io::Result<T> {
     let length = stream.read_u32().await? as usize;
     if length > FRAME_BYTES_MAX {
@@ -128,17 +128,17 @@ pub async fn receive<T: DeserializeOwned>(stream: &mut TcpStream) -> io::Result<
     codec::decode(Format::Wire, &bytes).map_err(io::Error::other)
 }
 
-/// Answers clients until it is dropped.
+/// Serves clients until the future is dropped.
 pub async fn serve(listener: TcpListener, handle: Handle) {
     loop {
         match listener.accept().await {
-            Ok((stream, _)) => drop(tokio::spawn(converse(stream, handle.clone()))),
+            Ok((stream, _)) => drop(tokio::spawn(serve_connection(stream, handle.clone()))),
             Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
         }
     }
 }
 
-async fn converse(mut stream: TcpStream, handle: Handle) {
+async fn serve_connection(mut stream: TcpStream, handle: Handle) {
     while let Ok(ask) = receive(&mut stream).await {
         let reply = answer(&handle, ask).await;
         if send(&mut stream, &reply).await.is_err() {
@@ -147,9 +147,9 @@ async fn converse(mut stream: TcpStream, handle: Handle) {
     }
 }
 
-async fn answer(handle: &Handle, ask: Ask) -> Reply {
+async fn answer(handle: &Handle, ask: ClientRequest) -> Reply {
     match ask {
-        Ask::Propose {
+        ClientRequest::Propose {
             origin,
             conditions,
             command,
@@ -168,7 +168,7 @@ async fn answer(handle: &Handle, ask: Ask) -> Reply {
                 Err(error) => failed(&error),
             }
         }
-        Ask::Read {
+        ClientRequest::Read {
             peer,
             linearizable,
             within_ms,
@@ -197,11 +197,11 @@ fn proposed(answer: Answer) -> Reply {
     match answer {
         Answer::Recorded(recorded) => {
             let became = match &recorded.unit.outcome {
-                Outcome::Applied { .. } => Became::Applied,
-                Outcome::Rejected(rejection) => Became::Rejected(rejection.code().to_owned()),
-                Outcome::Replayed { of } => Became::Replayed(*of),
-                // No approval policy is in force here: to whoever asked, it is not done.
-                Outcome::Staged { .. } => Became::Rejected("pending_approval".to_owned()),
+                Outcome::Applied { .. } => CommandOutcome::Applied,
+                Outcome::Rejected(rejection) => CommandOutcome::Rejected(rejection.code().to_owned()),
+                Outcome::Replayed { of } => CommandOutcome::Replayed(*of),
+                // The simulation has no approval policy. To the client, a staged command is not done.
+                Outcome::Staged { .. } => CommandOutcome::Rejected("pending_approval".to_owned()),
             };
             Reply::Recorded(recorded.unit.position.revision, recorded.chain, became)
         }
@@ -214,7 +214,7 @@ fn proposed(answer: Answer) -> Reply {
         | Answer::Cluster(_)
         | Answer::Batch(_)
         | Answer::Seed(_) => Reply::Failed {
-            why: "an answer to something else".to_owned(),
+            why: "unexpected response type".to_owned(),
             maybe_applied: true,
         },
     }
@@ -230,7 +230,7 @@ fn failed(error: &Error) -> Reply {
     }
 }
 
-/// The peer that a unit leaves behind, for each that it changes: its id, and none where it is gone.
+/// Returns the id and new state of each peer that a unit changes. The state is `None` for a removed peer.
 pub fn peers_after(recorded: &Arc<Recorded>) -> impl Iterator<Item = (String, Option<PeerSeen>)> {
     recorded.unit.changes().iter().filter_map(|change| {
         let (kind, id) = change.key()?;

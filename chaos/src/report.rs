@@ -1,4 +1,4 @@
-//! A story told to people.
+//! The human-readable report of a run.
 
 use std::io::{self, Write};
 
@@ -7,28 +7,28 @@ use clap::ValueEnum;
 use crate::{
     history::Line,
     invariants::{Findings, Silence, silences},
-    run::Story,
+    run::RunResult,
 };
 
-/// How many of the last lines are shown of a story that went wrong.
+/// Number of final log lines shown for a failed run.
 const TAIL: usize = 40;
 
-/// Writes what came of a story; with `trace`, all of it.
+/// Writes the results of a run. With `trace`, also writes its whole log.
 ///
 /// # Errors
 /// The output could not be written.
-pub fn write(out: &mut impl Write, story: &Story, trace: bool) -> io::Result<()> {
-    let lines = &story.evidence.record.lines;
-    let wrong = !story.held() || !story.coverage.gaps.is_empty();
+pub fn write(out: &mut impl Write, result: &RunResult, trace: bool) -> io::Result<()> {
+    let lines = &result.evidence.record.lines;
+    let wrong = !result.held() || !result.coverage.gaps.is_empty();
     write_log(out, lines, trace, wrong)?;
-    let seed = story.options.seed;
+    let seed = result.options.seed;
     writeln!(
         out,
         "seed {seed}: {:.1} simulated seconds, log {}",
-        story.simulated.as_secs_f64(),
-        story.hash
+        result.simulated.as_secs_f64(),
+        result.hash
     )?;
-    for fault in &story.faults {
+    for fault in &result.faults {
         let fired = if fault.fired { "fired" } else { "DID NOT FIRE" };
         let (from, to) = (fault.from.as_secs_f64(), fault.to.as_secs_f64());
         writeln!(
@@ -37,10 +37,10 @@ pub fn write(out: &mut impl Write, story: &Story, trace: bool) -> io::Result<()>
             fault.kind, fault.effect
         )?;
     }
-    let coverage = &story.coverage;
+    let coverage = &result.coverage;
     writeln!(
         out,
-        "  {} operations, {} acknowledged, {} of them while nothing was wrong",
+        "  {} operations, {} acknowledged, {} of them outside faults",
         coverage.operations, coverage.acknowledged, coverage.calm
     )?;
     let fired: Vec<_> = coverage
@@ -54,19 +54,19 @@ pub fn write(out: &mut impl Write, story: &Story, trace: bool) -> io::Result<()>
         coverage.terms,
         fired.join(", ")
     )?;
-    if let Some(Silence { lasts, from }) = silences(&story.evidence).into_iter().max() {
+    if let Some(Silence { lasts, from }) = silences(&result.evidence).into_iter().max() {
         let (lasts, from) = (lasts.as_secs_f64(), from.as_secs_f64());
         writeln!(
             out,
             "  the longest time without a write while a majority was connected: {lasts:.3}s from {from:.3}s on"
         )?;
     }
-    write_findings(out, &story.findings, &coverage.gaps)?;
+    write_findings(out, &result.findings, &coverage.gaps)?;
     if wrong {
         writeln!(
             out,
             "replay: cargo run --release --bin meshkit-chaos -- run --seed {seed}{} --trace",
-            plant_flag(story.options.plant)
+            plant_flag(result.options.plant)
         )?;
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! A backup brought back: restored to empty disks as a new cluster's first node, as `meshkit-node restore` does it.
+//! Restores a backup to empty disks as the first node of a new cluster, as `meshkit-node restore` does.
 
 use raft::{
     Identity,
@@ -13,42 +13,42 @@ use statemachine::{
 use crate::{
     clock,
     network::{CLUSTER, MESH},
-    orders::{Taken, endpoint},
+    orders::{TakenBackup, endpoint},
 };
 
-/// What a backup came to.
+/// The result of restoring one backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Restored {
     /// The node that it was taken from.
     pub node: NodeId,
-    /// What it has to hold: revision and audit chain that were acknowledged before it began.
+    /// The revision and audit chain that it must contain, acknowledged before it began.
     pub seen: (Revision, Hash),
-    /// What it holds, and what was restored from it; or why that failed.
-    pub outcome: Result<Held, String>,
+    /// A summary of the backup and the restored mesh, or the error.
+    pub outcome: Result<BackupSummary, String>,
 }
 
-/// What a good backup holds.
+/// The content of a valid backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Held {
+pub struct BackupSummary {
     /// Its position.
     pub position: Position,
     /// The audit chain there.
     pub chain: Hash,
-    /// The digest of the state there, computed anew from its rows.
+    /// The digest of the state there, recomputed from its rows.
     pub digest: Hash,
-    /// Where its history begins.
+    /// The oldest revision of its history.
     pub floor: Revision,
-    /// How many revisions of history are in it.
+    /// Number of revisions in its history.
     pub revisions: u64,
     /// The position of the restored mesh's first command.
     pub to: Position,
-    /// The position that the restored mesh says that it continues.
+    /// The position from which the restored mesh continues.
     pub from: Position,
 }
 
 /// Checks a backup and restores it.
 #[must_use]
-pub fn restored(taken: &Taken) -> Restored {
+pub fn restored(taken: &TakenBackup) -> Restored {
     Restored {
         node: taken.node,
         seen: taken.seen,
@@ -56,7 +56,7 @@ pub fn restored(taken: &Taken) -> Restored {
     }
 }
 
-fn restore(bytes: &[u8]) -> Result<Held, String> {
+fn restore(bytes: &[u8]) -> Result<BackupSummary, String> {
     let (mut decoder, mut check) = (Decoder::new(), Check::new());
     let (mut all, mut end) = (Vec::new(), None);
     decoder.push(bytes);
@@ -102,7 +102,7 @@ fn restore(bytes: &[u8]) -> Result<Held, String> {
     let members = [(own.node, endpoint(own.node))];
     let done = restore.finish(&contents.header, &members, proposal);
     let done = done.map_err(|error| error.to_string())?;
-    Ok(Held {
+    Ok(BackupSummary {
         position: mesh.position(),
         chain: mesh.chain(),
         digest: mesh.digest(),

@@ -1,4 +1,4 @@
-//! One seed as a story: set up, faults one after another, calm, and then the questions.
+//! Runs one seed: setup, a sequence of faults, a quiet period, and then the invariants.
 
 mod changes;
 mod faults;
@@ -13,82 +13,82 @@ use statemachine::Hash;
 
 use self::world::World;
 use crate::{
-    coverage::{Coverage, Happened},
+    coverage::{Coverage, InjectedFault},
     evidence::{Evidence, Node},
     invariants::{self, Findings},
-    majority::Spell,
+    majority::Interval,
     plant::Plant,
     restored::restored,
     schedule::{Fault, Kind, Schedule},
 };
 
-/// How long each part of a story may take, in simulated time.
-const PATIENCE: Duration = Duration::from_secs(30);
-/// How long the nodes have to agree before they are believed to.
+/// Timeout for each phase of a run, in simulated time.
+const PHASE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time for which the nodes must stay in agreement to count as converged.
 const AGREED: Duration = Duration::from_millis(500);
 
-/// What to run.
+/// The parameters of a run.
 #[derive(Debug, Clone, Copy)]
 pub struct Options {
-    /// Everything follows from it.
+    /// The seed that determines the whole run.
     pub seed: u64,
-    /// A bug to put in.
+    /// A bug to plant.
     pub plant: Option<Plant>,
 }
 
-/// A story that was told.
-pub struct Story {
-    /// What was run.
+/// The result of a run.
+pub struct RunResult {
+    /// The parameters.
     pub options: Options,
-    /// The faults as they happened.
-    pub faults: Vec<Happened>,
-    /// What there is to judge by.
+    /// The injected faults.
+    pub faults: Vec<InjectedFault>,
+    /// The input of the invariants.
     pub evidence: Evidence,
-    /// What each invariant found.
+    /// The result of each invariant.
     pub findings: Vec<(&'static str, Findings)>,
-    /// What was covered.
+    /// The coverage.
     pub coverage: Coverage,
-    /// How long it took, in simulated time.
+    /// The duration in simulated time.
     pub simulated: Duration,
     /// Hash of its log.
     pub hash: Hash,
 }
 
-impl Story {
-    /// Whether every invariant held.
+impl RunResult {
+    /// Returns true if every invariant held.
     #[must_use]
     pub fn held(&self) -> bool {
         self.findings.iter().all(|(_, findings)| findings.violations.is_empty())
     }
 }
 
-/// Tells the story of a seed.
+/// Runs a seed.
 ///
 /// # Errors
-/// The simulation itself failed; what it found wrong is in the story.
-pub fn run(options: Options) -> Result<Story, Box<dyn Error>> {
+/// The simulation itself failed. Invariant violations are in the result instead.
+pub fn run(options: Options) -> Result<RunResult, Box<dyn Error>> {
     let mut world = World::new(options);
     let mut faults = Vec::new();
-    let begun = world.until(PATIENCE, |world| world.signals.ready.load(Ordering::Relaxed))?;
+    let begun = world.until(PHASE_TIMEOUT, |world| world.signals.ready.load(Ordering::Relaxed))?;
     if begun {
         let schedule = Schedule::of(options.seed);
         for fault in &schedule.faults {
-            faults.push(world.suffer(fault)?);
+            faults.push(world.inject(fault)?);
         }
         world.pass(schedule.calm_after)?;
     }
     let majorities = world.majority.end(world.sim.elapsed());
     world.signals.stop.store(true, Ordering::Relaxed);
-    let ended = world.until(PATIENCE, |world| world.clients_ended)?;
+    let ended = world.until(PHASE_TIMEOUT, |world| world.clients_ended)?;
     let agreed = world.agree()?;
     let mut evidence = world.evidence(majorities);
     for (holds, what) in [
-        (begun, "the cluster did not begin"),
+        (begun, "the cluster did not start"),
         (ended, "the clients did not end"),
-        (agreed, "the nodes did not come to agree"),
+        (agreed, "the nodes did not converge"),
     ] {
         if !holds {
-            evidence.missing.push(format!("{what} within {PATIENCE:?}"));
+            evidence.missing.push(format!("{what} within {PHASE_TIMEOUT:?}"));
         }
     }
     let findings: Vec<_> = invariants::ALL
@@ -106,7 +106,7 @@ pub fn run(options: Options) -> Result<Story, Box<dyn Error>> {
         coverage.background("far", world.far_round_trips());
     }
     coverage.background("torn-page", world.pages_lost);
-    Ok(Story {
+    Ok(RunResult {
         options,
         faults,
         findings,
@@ -118,8 +118,8 @@ pub fn run(options: Options) -> Result<Story, Box<dyn Error>> {
 }
 
 impl World {
-    /// One fault, from the calm before it until it is mended.
-    fn suffer(&mut self, fault: &Fault) -> Result<Happened, Box<dyn Error>> {
+    /// Injects one fault: waits for its start, applies it, and heals it.
+    fn inject(&mut self, fault: &Fault) -> Result<InjectedFault, Box<dyn Error>> {
         let Fault { after, kind, lasts } = *fault;
         self.pass(after)?;
         let hit = match kind {
@@ -142,7 +142,7 @@ impl World {
             (_, None) => (false, "there was no leader to hit".to_owned()),
         };
         self.note(format!("fault ends: {kind}{name}: {effect}"));
-        Ok(Happened {
+        Ok(InjectedFault {
             kind,
             from,
             to: self.sim.elapsed(),
@@ -151,7 +151,7 @@ impl World {
         })
     }
 
-    /// Waits until all nodes have applied the same, and go on to have.
+    /// Waits until all nodes have had the same applied index for [`AGREED`].
     fn agree(&mut self) -> Result<bool, Box<dyn Error>> {
         let applied = |world: &Self| {
             let members = world.members();
@@ -162,7 +162,7 @@ impl World {
             let same = all.len() == members.len() && all.windows(2).all(|pair| pair[0] == pair[1]);
             if same { all.first().copied() } else { None }
         };
-        let end = self.sim.elapsed() + PATIENCE;
+        let end = self.sim.elapsed() + PHASE_TIMEOUT;
         let mut since = (None, self.sim.elapsed());
         while self.sim.elapsed() < end {
             let now = applied(self);
@@ -176,7 +176,7 @@ impl World {
         Ok(false)
     }
 
-    fn evidence(&self, majorities: Vec<Spell>) -> Evidence {
+    fn evidence(&self, majorities: Vec<Interval>) -> Evidence {
         let mut evidence = Evidence {
             record: self.history.take(),
             latency_max: self.topology.latency_max,

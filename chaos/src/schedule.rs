@@ -1,4 +1,4 @@
-//! Which faults a story has, and when: all of it follows from the seed.
+//! The fault schedule of a run, derived from its seed.
 
 use std::{fmt, time::Duration};
 
@@ -7,29 +7,29 @@ use statemachine::NodeId;
 
 use crate::{invariants::write_within, topology::Topology};
 
-/// Whom a fault hits.
+/// The node that a fault hits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Target {
     /// This node.
     Node(NodeId),
-    /// Whoever leads when it begins.
+    /// The leader at the start of the fault.
     Leader,
 }
 
-/// What an operator does.
+/// An operator's change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Change {
     /// The newcomer is invited and joins.
     Join,
-    /// It is made a voter.
+    /// The newcomer is promoted to voter.
     Promote,
-    /// One of the first nodes is taken out for good.
+    /// One of the initial nodes is removed permanently.
     Remove(NodeId),
-    /// Leadership is handed over.
+    /// Leadership is transferred.
     Transfer,
     /// History is compacted.
     Compact,
-    /// A backup is made of what this node has.
+    /// A backup is taken from this node.
     Backup(NodeId),
     /// The disks of a node are replaced by empty ones, and the others rebuild it.
     Rebuild {
@@ -40,16 +40,16 @@ pub enum Change {
     },
 }
 
-/// What goes wrong while a change is under way.
+/// A fault that is injected during a change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Amid {
     /// The leader's process dies.
     KillLeader,
     /// The leader is cut off.
     CutLeader,
-    /// The process of the node that the change is about dies.
+    /// The process of the node being changed dies.
     KillSubject,
-    /// The node that the change is about is cut off.
+    /// The node being changed is cut off.
     CutSubject,
     /// All machines lose power.
     PowerLossOfAll,
@@ -74,29 +74,29 @@ impl Amid {
 
 /// The direction of a partition, as the node sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Way {
+pub enum CutDirection {
     /// Nothing that it sends arrives.
     Out,
     /// It receives nothing.
     In,
 }
 
-/// What goes wrong, or is done.
+/// The kind of a fault or change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// A process dies; its machine lives on.
+    /// A process dies, but its machine keeps running.
     Kill(Target),
-    /// A machine loses power: what was not synced is gone.
+    /// A machine loses power, and with it all unsynced writes.
     PowerLoss(Target),
     /// All machines lose power at once.
     PowerLossOfAll,
     /// A node is cut off from the others. Clients still reach it.
     Partition(Target),
     /// A node is cut off from the others in one direction.
-    OneWay(Target, Way),
+    OneWay(Target, CutDirection),
     /// A majority of the voters stay connected; other links are cut at random, in one direction or both.
     Partial,
-    /// An operator changes something, and maybe something goes wrong amid it.
+    /// An operator makes a change, possibly with a concurrent fault.
     Change(Change, Option<Amid>),
 }
 
@@ -112,8 +112,8 @@ impl Kind {
             Self::PowerLossOfAll => "power-loss-all",
             Self::Partition(Target::Node(_)) => "partition",
             Self::Partition(Target::Leader) => "partition-leader",
-            Self::OneWay(_, Way::Out) => "partition-outgoing",
-            Self::OneWay(_, Way::In) => "partition-incoming",
+            Self::OneWay(_, CutDirection::Out) => "partition-outgoing",
+            Self::OneWay(_, CutDirection::In) => "partition-incoming",
             Self::Partial => "partition-partial",
             Self::Change(Change::Join, _) => "join",
             Self::Change(Change::Promote, _) => "promote",
@@ -125,7 +125,7 @@ impl Kind {
         }
     }
 
-    /// What goes wrong amid it.
+    /// Returns the concurrent fault of a change.
     #[must_use]
     pub fn amid(self) -> Option<Amid> {
         match self {
@@ -139,7 +139,7 @@ impl Kind {
         }
     }
 
-    /// How long it lasts, in ms.
+    /// Returns the range of its duration, in ms.
     fn lasts(self, topology: Topology) -> std::ops::Range<u64> {
         // Short enough for the leader to come back as one, or long enough for another to be elected.
         let longest = |hits_leader| if hits_leader { 6_000 } else { 2_500 };
@@ -147,11 +147,11 @@ impl Kind {
             Self::Kill(target) | Self::PowerLoss(target) | Self::Partition(target) => {
                 300..longest(target == Target::Leader)
             }
-            // Long enough for the leader to look for another that could lead.
+            // Long enough for the leader to look for a successor.
             Self::Change(_, Some(Amid::ShortLeader)) => 3_000..6_000,
             Self::Change(_, amid) => 300..longest(matches!(amid, Some(Amid::KillLeader | Amid::CutLeader))),
             Self::PowerLossOfAll => 300..longest(false),
-            // Long enough to see whether the majority goes on.
+            // Long enough to check that the majority makes progress.
             Self::OneWay(..) | Self::Partial => {
                 let within = write_within(topology.latency_max).as_millis();
                 let within = u64::try_from(within).unwrap_or(u64::MAX);
@@ -191,27 +191,27 @@ impl fmt::Display for Kind {
     }
 }
 
-/// One fault of a story.
+/// One scheduled fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Fault {
-    /// Calm before it.
+    /// The quiet period before it.
     pub after: Duration,
-    /// What goes wrong.
+    /// The kind of fault.
     pub kind: Kind,
-    /// How long until it is mended.
+    /// The time until it is healed.
     pub lasts: Duration,
 }
 
-/// All faults of a story, one after another.
+/// All faults of a run. They do not overlap.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Schedule {
     /// In order.
     pub faults: Vec<Fault>,
-    /// Calm after the last.
+    /// The quiet period after the last fault.
     pub calm_after: Duration,
 }
 
-/// A stream of random numbers for one purpose, so that one purpose's use does not shift another's.
+/// Returns a separate random stream for one purpose, so that purposes do not affect each other.
 #[must_use]
 pub fn rng(seed: u64, purpose: u64) -> StdRng {
     StdRng::seed_from_u64(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ purpose)
@@ -232,10 +232,10 @@ impl Schedule {
             Kind::Partition(one(&mut rng)),
             Kind::Partition(Target::Leader),
             match rng.random_range(0..if voters == 3 { 8 } else { 16 }) {
-                0 => Kind::OneWay(one(&mut rng), Way::Out),
-                1 => Kind::OneWay(one(&mut rng), Way::In),
-                2 => Kind::OneWay(Target::Leader, Way::Out),
-                3 => Kind::OneWay(Target::Leader, Way::In),
+                0 => Kind::OneWay(one(&mut rng), CutDirection::Out),
+                1 => Kind::OneWay(one(&mut rng), CutDirection::In),
+                2 => Kind::OneWay(Target::Leader, CutDirection::Out),
+                3 => Kind::OneWay(Target::Leader, CutDirection::In),
                 _ => Kind::Partial,
             },
         ];
@@ -274,8 +274,10 @@ impl Schedule {
     }
 }
 
-/// What operators do in the story of a seed, in order: the newcomer takes the place of one of the first nodes, and the
-/// rest comes anywhere between. Every second change has something go wrong amid it.
+/// Returns the operator changes of a seed, in order.
+///
+/// The newcomer replaces one of the initial nodes, and the other changes fall anywhere between those steps. Every
+/// second change has a concurrent fault.
 fn changes(seed: u64, voters: u64) -> Vec<Kind> {
     let mut rng = rng(seed, u64::from_be_bytes(*b"changes."));
     let one = |rng: &mut StdRng| NodeId(rng.random_range(1..=voters));
@@ -290,7 +292,7 @@ fn changes(seed: u64, voters: u64) -> Vec<Kind> {
         let place = rng.random_range(0..=changes.len());
         changes.insert(place, other);
     }
-    // Late, so that there is something to rebuild the node with.
+    // Schedule the rebuild late, so that there is data to transfer.
     let rebuild = Change::Rebuild {
         node: one(&mut rng),
         others_down: rng.random(),
@@ -302,7 +304,7 @@ fn changes(seed: u64, voters: u64) -> Vec<Kind> {
         .enumerate()
         .map(|(number, change)| {
             let amid = if let Change::Rebuild { others_down: true, .. } = change {
-                // The quorum bears no other fault.
+                // Any other fault would cost the quorum.
                 rng.random_ratio(3, 4).then_some(Amid::ShortLeader)
             } else {
                 (number % 2 == hurt).then(|| amid(change, &mut rng))
@@ -315,7 +317,7 @@ fn changes(seed: u64, voters: u64) -> Vec<Kind> {
 fn amid(change: Change, rng: &mut StdRng) -> Amid {
     let has_subject = match change {
         Change::Join | Change::Promote | Change::Remove(_) | Change::Rebuild { .. } => true,
-        // A node that is asked for a backup and dies makes none.
+        // A node that dies during a backup produces none.
         Change::Backup(_) | Change::Transfer | Change::Compact => false,
     };
     match rng.random_range(0..if has_subject { 6 } else { 4 }) {
@@ -328,12 +330,12 @@ fn amid(change: Change, rng: &mut StdRng) -> Amid {
     }
 }
 
-/// Puts changes among faults, and keeps the order of both.
+/// Interleaves changes with faults, preserving the order of both.
 fn mix(kinds: &mut Vec<Kind>, changes: Vec<Kind>, rng: &mut StdRng) {
     let mut place = 0;
     let mut left = changes.len();
     for change in changes {
-        // Leaves room for the others, and so spreads them.
+        // Leave room for the remaining changes, to spread them out.
         let room = (kinds.len() - place).div_ceil(left.max(1));
         place += rng.random_range(0..=room);
         kinds.insert(place.min(kinds.len()), change);
@@ -353,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn every_schedule_has_each_change_and_the_newcomer_joins_before_it_votes_and_another_goes() {
+    fn every_schedule_has_each_change_and_joins_promotes_removes_in_order() {
         let mut amid = std::collections::BTreeSet::new();
         for seed in 0..200 {
             let kinds: Vec<_> = Schedule::of(seed).faults.iter().map(|fault| fault.kind).collect();

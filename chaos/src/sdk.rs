@@ -1,4 +1,4 @@
-//! A client as users have it: the SDK, over simulated connections, to the nodes' API.
+//! A client that uses the real SDK to call the nodes' API over simulated connections.
 
 use std::{sync::Arc, time::Duration};
 
@@ -22,12 +22,12 @@ use crate::{
     workload::VALUE,
 };
 
-/// How long a command may take, over all its attempts.
+/// Timeout for a command, over all its attempts.
 const COMMAND: Duration = Duration::from_secs(4);
-/// How long a read of one node may take.
+/// Timeout for a read from one node.
 const READ: Duration = Duration::from_millis(1_500);
 
-/// A client's SDK.
+/// One client's SDK session.
 pub struct Session {
     client: Client,
     rng: StdRng,
@@ -35,10 +35,10 @@ pub struct Session {
 }
 
 impl Session {
-    /// Begins without connections. It may ask each of these nodes.
+    /// Creates a session that may use any of `nodes`. It connects on demand.
     ///
     /// # Errors
-    /// The SDK refuses the endpoints: a bug here.
+    /// The SDK rejects the endpoints, which is a bug in the simulation.
     pub fn new(mut rng: StdRng, nodes: impl Iterator<Item = NodeId>) -> Result<Self, api_client::Error> {
         let nodes: Vec<_> = nodes.collect();
         let client = builder(&mut rng, &nodes, API_PORT)
@@ -48,7 +48,7 @@ impl Session {
         Ok(Self { client, rng, nodes })
     }
 
-    /// Carries an operation out.
+    /// Performs an operation.
     pub async fn perform(&mut self, call: &Call, key: &str) -> Ended {
         match call {
             Call::Read(peer) => self.read(peer, Consistency::Linearizable).await,
@@ -59,7 +59,7 @@ impl Session {
             | Call::Cordon(_)
             | Call::Uncordon(_)
             | Call::Drain(_)
-            | Call::Undrain(_) => commanded(self.command(call, key).await),
+            | Call::Undrain(_) => command_result(self.command(call, key).await),
         }
     }
 
@@ -130,13 +130,13 @@ impl Session {
         }
     }
 
-    /// Reads from one node of its choice, and from no other.
+    /// Reads from one random node, without failing over.
     async fn read(&mut self, peer: &str, consistency: Consistency) -> Ended {
         let node = self.nodes[self.rng.random_range(0..self.nodes.len())];
         self.read_at(node, peer, consistency).await
     }
 
-    /// Reads from this node, and from no other.
+    /// Reads from this node, without failing over.
     pub async fn read_at(&mut self, node: NodeId, peer: &str, consistency: Consistency) -> Ended {
         let options = CallOptions {
             timeout: Some(READ),
@@ -155,16 +155,16 @@ impl Session {
                 };
                 let outcome = match meta.revision {
                     Some(revision) => Outcome::Seen(Revision(revision), None, Some(seen)),
-                    None => Outcome::Failed("an answer without revision".to_owned()),
+                    None => Outcome::Failed("the response has no revision".to_owned()),
                 };
                 Ended {
                     outcome,
-                    node: answered(&meta.endpoint),
+                    node: node_at(&meta.endpoint),
                     attempts: meta.attempts,
                 }
             }
             Err(error) => Ended {
-                outcome: Outcome::Failed(told(&error)),
+                outcome: Outcome::Failed(describe(&error)),
                 node: Some(node),
                 attempts: 1,
             },
@@ -186,27 +186,27 @@ pub(crate) fn entropy(rng: &mut StdRng) -> Arc<dyn Entropy> {
     })
 }
 
-fn commanded(result: api_client::Result<Answer<v1::Peer>>) -> Ended {
+fn command_result(result: api_client::Result<Answer<v1::Peer>>) -> Ended {
     match result {
-        // A retry is answered with the revision of the first attempt, so that either way it took effect there.
+        // A retry returns the revision of the first attempt, so the command took effect there in both cases.
         Ok(Answer { message: _, meta }) => {
             let outcome = match meta.revision {
                 Some(revision) => Outcome::Applied(Revision(revision), None),
-                None => Outcome::Unknown("an answer without revision".to_owned()),
+                None => Outcome::Unknown("the response has no revision".to_owned()),
             };
             Ended {
                 outcome,
-                node: answered(&meta.endpoint),
+                node: node_at(&meta.endpoint),
                 attempts: meta.attempts,
             }
         }
         Err(error) => {
             let outcome = if error.outcome_unknown() {
-                Outcome::Unknown(told(&error))
+                Outcome::Unknown(describe(&error))
             } else if error.is_remote() && REJECTION_CODES.contains(&error.code()) {
                 Outcome::Rejected(None, error.code().to_owned())
             } else {
-                Outcome::Failed(told(&error))
+                Outcome::Failed(describe(&error))
             };
             Ended {
                 outcome,
@@ -217,7 +217,7 @@ fn commanded(result: api_client::Result<Answer<v1::Peer>>) -> Ended {
     }
 }
 
-fn told(error: &api_client::Error) -> String {
+fn describe(error: &api_client::Error) -> String {
     format!("{}: {}", error.code(), error.detail())
 }
 
@@ -225,7 +225,7 @@ fn endpoint(node: NodeId) -> Option<Endpoint> {
     format!("https://{}:{API_PORT}", host(node)).parse().ok()
 }
 
-fn answered(endpoint: &str) -> Option<NodeId> {
+fn node_at(endpoint: &str) -> Option<NodeId> {
     let endpoint: Endpoint = endpoint.parse().ok()?;
     node_of(endpoint.host())
 }
@@ -250,7 +250,7 @@ impl Connect for SimConnect {
     }
 }
 
-/// Randomness and time of the story.
+/// Seeded randomness and simulated time.
 struct SimEntropy {
     clock: SimClock,
     rng: Mutex<StdRng>,

@@ -1,4 +1,4 @@
-//! Many seeds, each in a process of its own, some at a time.
+//! Runs many seeds in parallel, each in its own process.
 
 use std::{
     io,
@@ -10,7 +10,7 @@ use std::{
     thread,
 };
 
-/// Runs this program with `arguments` for `count` seeds from `first`, `jobs` at a time. Calls `told` with each output.
+/// Runs this program with `arguments` for `count` seeds from `first`, `jobs` at a time. Calls `on_output` with each output.
 ///
 /// # Errors
 /// A process could not be started.
@@ -19,11 +19,11 @@ pub fn run(
     count: u64,
     jobs: usize,
     arguments: &[&str],
-    told: impl FnMut(u64, &Output) + Send,
+    on_output: impl FnMut(u64, &Output) + Send,
 ) -> io::Result<()> {
     let program = std::env::current_exe()?;
     let next = AtomicU64::new(0);
-    let told = Mutex::new(told);
+    let on_output = Mutex::new(on_output);
     let work = || -> io::Result<()> {
         loop {
             let at = next.fetch_add(1, Ordering::Relaxed);
@@ -37,7 +37,7 @@ pub fn run(
                 .args(["--seed", &seed.to_string()])
                 .stdin(Stdio::null());
             let output = command.output()?;
-            told.lock().unwrap_or_else(PoisonError::into_inner)(seed, &output);
+            on_output.lock().unwrap_or_else(PoisonError::into_inner)(seed, &output);
         }
     };
     thread::scope(|scope| {

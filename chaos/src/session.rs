@@ -1,4 +1,4 @@
-//! A client's side: which node to ask, when to ask again, and what may be concluded from no answer.
+//! The direct client: node selection, retries, and the classification of timeouts.
 
 use std::{collections::BTreeMap, io, time::Duration};
 
@@ -10,18 +10,18 @@ use turmoil::net::TcpStream;
 use crate::{
     history::Outcome,
     network::{CLIENT_PORT, host},
-    port::{self, Ask, Became, Reply},
+    port::{self, ClientRequest, CommandOutcome, Reply},
     topology::Topology,
 };
 
-/// How long one attempt may take.
+/// Timeout for one attempt.
 const ATTEMPT: Duration = Duration::from_millis(1_500);
-/// How long an operation may take, over all its attempts.
+/// Timeout for an operation, over all its attempts.
 const OPERATION: Duration = Duration::from_secs(4);
-/// The shortest wait before another attempt.
+/// Minimum backoff between attempts.
 const BACKOFF_MS: u64 = 20;
 
-/// A client's connections, and whom it believes to lead.
+/// A client's connections and its leader hint.
 pub struct Session {
     streams: BTreeMap<NodeId, TcpStream>,
     leader: NodeId,
@@ -29,18 +29,18 @@ pub struct Session {
     rng: StdRng,
 }
 
-/// How an operation ended, who said so, and how often it was sent.
+/// The result of an operation.
 pub struct Ended {
-    /// How.
+    /// The outcome.
     pub outcome: Outcome,
-    /// Who gave the last answer.
+    /// The node that sent the last response.
     pub node: Option<NodeId>,
-    /// How often.
+    /// Number of attempts.
     pub attempts: u32,
 }
 
 impl Session {
-    /// Begins without connections.
+    /// Creates a session. It connects on demand.
     #[must_use]
     pub fn new(rng: StdRng, topology: Topology) -> Self {
         Self {
@@ -51,9 +51,9 @@ impl Session {
         }
     }
 
-    /// Commits a command, over as many attempts as it takes and time allows.
+    /// Commits a command, retrying until the operation's timeout.
     pub async fn propose(&mut self, origin: &Origin, conditions: &Conditions, command: &Command) -> Ended {
-        let ask = Ask::Propose {
+        let ask = ClientRequest::Propose {
             origin: Box::new(origin.clone()),
             conditions: conditions.clone(),
             command: Box::new(command.clone()),
@@ -62,9 +62,9 @@ impl Session {
         self.run(&ask, |session| session.leader).await
     }
 
-    /// Reads a peer from a node of its choice.
+    /// Reads a peer from a random node.
     pub async fn read(&mut self, peer: &PeerId, linearizable: bool) -> Ended {
-        let ask = Ask::Read {
+        let ask = ClientRequest::Read {
             peer: peer.clone(),
             linearizable,
             within_ms: ms(ATTEMPT),
@@ -76,28 +76,28 @@ impl Session {
         self.topology.any(&mut self.rng)
     }
 
-    async fn run(&mut self, ask: &Ask, mut whom: impl FnMut(&mut Self) -> NodeId) -> Ended {
+    async fn run(&mut self, ask: &ClientRequest, mut choose_node: impl FnMut(&mut Self) -> NodeId) -> Ended {
         let deadline = Instant::now() + OPERATION;
         let mut attempts = 0;
         let mut maybe_applied = false;
         let mut last;
         loop {
             attempts += 1;
-            let node = whom(self);
+            let node = choose_node(self);
             let attempt = timeout_at(
                 deadline.min(Instant::now() + ATTEMPT + ATTEMPT / 4),
                 self.attempt(node, ask),
             )
             .await;
             let outcome = match attempt {
-                Ok(Ok(reply)) => self.judge(node, reply),
+                Ok(Ok(reply)) => self.classify(node, reply),
                 Ok(Err((error, sent))) => {
                     self.forget(node);
                     Err((error.to_string(), sent))
                 }
                 Err(_) => {
                     self.forget(node);
-                    Err(("no answer in time".to_owned(), true))
+                    Err(("timed out".to_owned(), true))
                 }
             };
             match outcome {
@@ -131,7 +131,7 @@ impl Session {
         }
     }
 
-    /// Whatever the node was, it may not be the one to ask any more.
+    /// Drops the connection to a failed node, and the leader hint if it names that node.
     fn forget(&mut self, node: NodeId) {
         self.streams.remove(&node);
         if self.leader == node {
@@ -139,9 +139,9 @@ impl Session {
         }
     }
 
-    /// One request and its answer; a failure says whether the request may have reached the node.
-    async fn attempt(&mut self, node: NodeId, ask: &Ask) -> Result<Reply, (io::Error, bool)> {
-        // Taken out while in use: an attempt that is given up leaves no stream behind with half an answer in it.
+    /// Sends one request. An error includes true if the request may have reached the node.
+    async fn attempt(&mut self, node: NodeId, ask: &ClientRequest) -> Result<Reply, (io::Error, bool)> {
+        // Take the stream out while it is in use, so that a cancelled attempt leaves no partial response behind.
         let mut stream = match self.streams.remove(&node) {
             Some(stream) => stream,
             None => {
@@ -159,12 +159,13 @@ impl Session {
         Ok(reply)
     }
 
-    /// An answer that ends the operation; or why another attempt is needed, and whether this one may have had effect.
-    fn judge(&mut self, node: NodeId, reply: Reply) -> Result<Outcome, (String, bool)> {
+    /// Returns the final outcome for a reply. An error means a retry, and includes true if this attempt may have taken
+    /// effect.
+    fn classify(&mut self, node: NodeId, reply: Reply) -> Result<Outcome, (String, bool)> {
         match reply {
-            Reply::Recorded(revision, chain, Became::Applied) => Ok(Outcome::Applied(revision, Some(chain))),
-            Reply::Recorded(at, _, Became::Replayed(of)) => Ok(Outcome::Replayed { at, of }),
-            Reply::Recorded(revision, _, Became::Rejected(code)) => Ok(Outcome::Rejected(Some(revision), code)),
+            Reply::Recorded(revision, chain, CommandOutcome::Applied) => Ok(Outcome::Applied(revision, Some(chain))),
+            Reply::Recorded(at, _, CommandOutcome::Replayed(of)) => Ok(Outcome::Replayed { at, of }),
+            Reply::Recorded(revision, _, CommandOutcome::Rejected(code)) => Ok(Outcome::Rejected(Some(revision), code)),
             Reply::Read(revision, chain, peer) => Ok(Outcome::Seen(revision, Some(chain), peer)),
             Reply::NotLeader(leader) => {
                 self.leader = leader.filter(|leader| *leader != node).unwrap_or_else(|| self.any());

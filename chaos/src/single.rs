@@ -1,6 +1,6 @@
-//! One node's disks as the last copy there is: recovered alone, as `meshkit-node recover --force-single` does it.
+//! Recovers one node's disks as a single-node cluster, as `meshkit-node recover --force-single` does.
 //!
-//! Works on copies, taken while the node runs: the story goes on as if nothing had been.
+//! It works on copies taken while the node runs, so the run is not affected.
 
 use std::time::Duration;
 
@@ -17,18 +17,18 @@ use crate::{
     plant::Plant,
 };
 
-/// How recovering one copy ended.
+/// The result of recovering one copy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Survivor {
     /// The node whose disks were copied.
     pub node: NodeId,
-    /// When.
+    /// The time of the copy.
     pub at: Duration,
-    /// Why the node does not start afterwards, if so.
+    /// The error, if the node does not start afterwards.
     pub failed: Option<String>,
 }
 
-/// Disks as a power cut leaves them now.
+/// Returns copies of the disks as a power cut would leave them now.
 #[must_use]
 pub fn copies(log: &Disk, state: &Disk) -> [Disk; 2] {
     let copies = [log.fork(), state.fork()];
@@ -38,8 +38,8 @@ pub fn copies(log: &Disk, state: &Disk) -> [Disk; 2] {
     copies
 }
 
-/// Recovers a node alone, and reads its disks again as its next start does. `None` if there is nothing to recover: the
-/// node knows of no other member yet.
+/// Recovers a node alone, and reads its disks as its next start would. Returns `None` if the node knows no other member
+/// yet.
 #[must_use]
 pub fn recovered(node: NodeId, at: Duration, copies: &[Disk; 2], plant: Option<Plant>) -> Option<Survivor> {
     let outcome = recover(node, copies, plant).transpose()?;
@@ -56,9 +56,9 @@ fn recover(node: NodeId, [log, state]: &[Disk; 2], plant: Option<Plant>) -> Resu
         cluster: ClusterId::new(CLUSTER).map_err(|error| error.to_string())?,
         node,
     };
-    let told = |doing: &'static str| move |error: EngineError| format!("{doing}: {error}");
+    let context = |doing: &'static str| move |error: EngineError| format!("{doing}: {error}");
     let (log, state) = (log.open(), state.open());
-    let mut standing = Standing::read(&*log, &*state, &own).map_err(told("before it"))?;
+    let mut standing = Standing::read(&*log, &*state, &own).map_err(context("before recovery"))?;
     if standing.members.len() < 2 || !standing.members.contains_key(&node) {
         return Ok(None);
     }
@@ -72,8 +72,8 @@ fn recover(node: NodeId, [log, state]: &[Disk; 2], plant: Option<Plant>) -> Resu
     };
     standing
         .force_single(&*log, &own, recovered)
-        .map_err(told("recovering"))?;
-    let after = Standing::read(&*log, &*state, &own).map_err(told("at the next start"))?;
+        .map_err(context("recovering"))?;
+    let after = Standing::read(&*log, &*state, &own).map_err(context("at the next start"))?;
     let alone = after.members.keys().eq([&node]);
     let grew = after.last > standing.last;
     (alone && grew).then_some(Some(())).ok_or_else(|| {

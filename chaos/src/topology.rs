@@ -1,4 +1,4 @@
-//! The cluster of a story: how many nodes vote, and how far apart they are.
+//! The shape of a simulated cluster: the number of voters and their latency.
 
 use std::{ops::RangeInclusive, time::Duration};
 
@@ -13,15 +13,15 @@ const NEAR_MS: RangeInclusive<u64> = 2..=20;
 const FAR_MS: RangeInclusive<u64> = 60..=150;
 /// The shortest latency between distant nodes.
 const FAR_MS_MIN: u64 = 20;
-/// By how much the latency of a link varies at the most.
+/// Maximum jitter of a link.
 const JITTER_MS_MAX: u64 = 50;
 
-/// How a cluster is laid out at first. One more machine stands by: its node joins later.
+/// The initial layout of a cluster. One spare machine joins later.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Topology {
-    /// How many nodes vote.
+    /// Number of voters.
     pub voters: u64,
-    /// The longest time that a message between two nodes takes. Clients are near all of them.
+    /// Maximum latency between two nodes. Clients are near all nodes.
     pub latency_max: Duration,
 }
 
@@ -75,13 +75,13 @@ impl Topology {
         (1..=self.voters + 1).map(NodeId)
     }
 
-    /// Every two nodes.
+    /// Returns every pair of nodes.
     pub fn pairs(self) -> impl Iterator<Item = (NodeId, NodeId)> {
         self.nodes()
             .flat_map(move |a| (a.0 + 1..=self.voters + 1).map(move |b| (a, NodeId(b))))
     }
 
-    /// One of all nodes.
+    /// Returns a random node.
     pub fn any(self, rng: &mut StdRng) -> NodeId {
         NodeId(rng.random_range(1..=self.voters + 1))
     }

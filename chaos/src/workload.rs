@@ -1,7 +1,8 @@
-//! The clients of a story: what they ask for, in an order that follows from the seed.
+//! The clients of a run. Their requests are derived from the seed.
 //!
-//! A few peers serve as registers, written and read by all; others belong to one client, which registers, cordons,
-//! drains and deregisters them. Every command carries an idempotency key, and keeps it over all its attempts.
+//! A few peers serve as registers, which all clients write and read. Each other peer belongs to one client, which
+//! registers, cordons, drains and deregisters it. Every command has an idempotency key that stays the same across
+//! retries.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -30,27 +31,27 @@ use crate::{
     topology::Topology,
 };
 
-/// How many clients there are.
+/// Number of clients.
 pub const CLIENTS: u64 = 4;
 /// The peers that all clients write and read.
 pub const REGISTERS: [&str; 5] = ["r0", "r1", "r2", "r3", "r4"];
-/// The label that writes write.
+/// The label that holds a register's value.
 pub const VALUE: &str = "value";
-/// The most peers that a client has of its own at a time.
+/// Maximum number of peers that one client owns at a time.
 const OWN_MAX: usize = 4;
 
-/// What clients and the story tell each other.
+/// Flags shared between the clients and the run.
 #[derive(Debug, Clone, Default)]
 pub struct Signals {
-    /// Set once the registers are there.
+    /// Set once the registers exist.
     pub ready: Arc<AtomicBool>,
-    /// Set when clients are to write once more and end.
+    /// Set to make the clients write once more and stop.
     pub stop: Arc<AtomicBool>,
 }
 
-/// How a client reaches the cluster.
-enum Door {
-    /// Consensus itself: is told the audit chain with every answer.
+/// A client's access path to the cluster.
+enum Access {
+    /// Directly to consensus. Every response includes the audit chain.
     Direct(Box<Session>),
     /// The API, through the SDK.
     Api(Box<sdk::Session>),
@@ -60,22 +61,22 @@ enum Door {
 pub struct Client {
     name: String,
     rng: StdRng,
-    door: Door,
+    access: Access,
     history: History,
     signals: Signals,
-    /// Operations so far: numbers keys.
+    /// Number of operations so far, used to make keys.
     count: u64,
-    /// Its own peers that are there, as far as it knows.
+    /// The peers that this client owns and believes to exist.
     own: VecDeque<String>,
     /// ETags that it read.
     etags: BTreeMap<String, String>,
 }
 
 impl Client {
-    /// The client of a number, in the story of a seed. Every second one uses the SDK.
+    /// Creates the client with this number. Every second client uses the SDK.
     ///
     /// # Errors
-    /// The SDK cannot be set up: a bug here.
+    /// The SDK cannot be set up, which is a bug in the simulation.
     pub fn new(
         number: u64,
         topology: Topology,
@@ -84,15 +85,15 @@ impl Client {
         signals: Signals,
     ) -> Result<Self, api_client::Error> {
         let random = rng(seed, 0x2000 + number);
-        let door = if number.is_multiple_of(2) {
-            Door::Api(Box::new(sdk::Session::new(random, topology.nodes())?))
+        let access = if number.is_multiple_of(2) {
+            Access::Api(Box::new(sdk::Session::new(random, topology.nodes())?))
         } else {
-            Door::Direct(Box::new(Session::new(random, topology)))
+            Access::Direct(Box::new(Session::new(random, topology)))
         };
         Ok(Self {
             name: format!("c{number}"),
             rng: rng(seed, 0x1000 + number),
-            door,
+            access,
             history,
             signals,
             count: 0,
@@ -101,10 +102,10 @@ impl Client {
         })
     }
 
-    /// Runs until told to stop. The first client makes the registers first; the others wait for them.
+    /// Runs until the stop signal. The first client creates the registers, and the others wait for them.
     ///
     /// # Errors
-    /// An id that it made is none: a bug here.
+    /// A generated id is invalid, which is a bug in the simulation.
     pub async fn run(mut self) -> Result<(), InvalidId> {
         if self.name == "c1" {
             for register in REGISTERS {
@@ -156,7 +157,7 @@ impl Client {
         }
     }
 
-    /// Something with a peer of its own: the last part of the scale goes to making and removing them.
+    /// Chooses a call on one of the client's own peers. Values of `kind` from 90 register or deregister one.
     fn choose_own(&mut self, kind: u32) -> Call {
         let fresh = Call::Register(format!("p-{}-{}", self.name, self.count));
         if kind >= 90 && self.own.len() >= OWN_MAX {
@@ -179,11 +180,11 @@ impl Client {
         let key = format!("{}-{:05}", self.name, self.count);
         let number = self.history.invoke(&self.name, key.clone(), call.clone());
         let origin = self.origin(&key, &call);
-        let ended = match (&mut self.door, &call) {
-            (Door::Api(session), _) => session.perform(&call, &key).await,
-            (Door::Direct(session), Call::Read(peer)) => session.read(&PeerId::new(peer)?, true).await,
-            (Door::Direct(session), Call::ReadLocal(peer)) => session.read(&PeerId::new(peer)?, false).await,
-            (Door::Direct(session), _) => {
+        let ended = match (&mut self.access, &call) {
+            (Access::Api(session), _) => session.perform(&call, &key).await,
+            (Access::Direct(session), Call::Read(peer)) => session.read(&PeerId::new(peer)?, true).await,
+            (Access::Direct(session), Call::ReadLocal(peer)) => session.read(&PeerId::new(peer)?, false).await,
+            (Access::Direct(session), _) => {
                 let (command, conditions) = command(&call, &key)?;
                 session.propose(&origin, &conditions, &command).await
             }
@@ -225,7 +226,7 @@ impl Client {
     }
 }
 
-/// The command of a call, and its condition. Reads have none: they are not commands.
+/// Returns the command and preconditions of a call. Must not be called for reads.
 fn command(call: &Call, key: &str) -> Result<(Command, Conditions), InvalidId> {
     let mut conditions = Conditions::default();
     let command = match call {

@@ -1,13 +1,13 @@
-//! Inputs that nobody would write: valid samples, changed a little. For tests of whatever reads what others wrote.
+//! A small mutation fuzzer for parsers and decoders. It makes inputs by changing valid samples slightly.
 //!
-//! A crate's test gives [`run`] its targets; `scripts/fuzz.sh` runs those of all crates with millions of inputs.
-//! `MESHKIT_FUZZ_INPUTS` says how many (as many as a test has time for, otherwise), `MESHKIT_FUZZ_SEED` which; a failure
-//! names both and shows the input.
+//! A crate's test passes its targets to [`run`]. `scripts/fuzz.sh` runs the targets of all crates with millions of
+//! inputs. `MESHKIT_FUZZ_INPUTS` overrides the test's number of inputs, and `MESHKIT_FUZZ_SEED` sets the seed. A
+//! failure prints the seed and the input.
 //!
-//! Only for tests: nothing here returns errors.
+//! Only for tests: failures are panics.
 #![allow(clippy::print_stdout, clippy::print_stderr, clippy::expect_used)]
 
-/// Words that mean something somewhere.
+/// Tokens with a special meaning in some format.
 const WORDS: [&str; 34] = [
     "",
     "*",
@@ -45,18 +45,18 @@ const WORDS: [&str; 34] = [
     "99999999999999999999s",
 ];
 
-/// Small and good enough (Steele, Lea, Flood: "Fast splittable pseudorandom number generators").
+/// A small random generator (Steele, Lea, Flood: "Fast splittable pseudorandom number generators").
 #[derive(Debug, Clone)]
 pub struct Rng(u64);
 
 impl Rng {
-    /// The same numbers for the same seed.
+    /// Creates a generator. Equal seeds give equal sequences.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self(seed)
     }
 
-    /// Any number.
+    /// Returns the next number.
     #[allow(clippy::should_implement_trait)]
     pub fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -65,18 +65,18 @@ impl Rng {
         z ^ (z >> 31)
     }
 
-    /// Below `bound`; 0 where that is 0.
+    /// Returns a number below `bound`, or 0 if `bound` is 0.
     pub fn below(&mut self, bound: usize) -> usize {
         (self.next() % (bound.max(1) as u64)) as usize
     }
 
-    /// One of several, of which there is at least one.
+    /// Returns a random element of a non-empty slice.
     pub fn pick<'a, T>(&mut self, of: &'a [T]) -> &'a T {
         &of[self.below(of.len())]
     }
 }
 
-/// A sample with a few changes.
+/// Returns a random sample with one to four mutations.
 pub fn changed(rng: &mut Rng, samples: &[Vec<u8>]) -> Vec<u8> {
     let mut bytes = rng.pick(samples).clone();
     for _ in 0..1 + rng.below(4) {
@@ -119,31 +119,31 @@ pub fn changed(rng: &mut Rng, samples: &[Vec<u8>]) -> Vec<u8> {
     bytes
 }
 
-/// Something that reads, with `S` at hand.
+/// A parser under test, with shared context `S`.
 pub struct Target<S> {
-    /// What it is called where it fails.
+    /// Its name in failure messages.
     pub name: &'static str,
-    /// What the changing begins with.
+    /// Returns the valid samples to mutate.
     pub samples: fn(&S) -> &Vec<Vec<u8>>,
-    /// Reads, and looks whether what came of it holds.
+    /// Parses one input and asserts on the result.
     pub read: fn(&S, &mut Rng, &[u8]),
 }
 
 impl<S> Target<S> {
-    /// One of a table of targets.
+    /// Creates a target.
     pub const fn new(name: &'static str, samples: fn(&S) -> &Vec<Vec<u8>>, read: fn(&S, &mut Rng, &[u8])) -> Self {
         Self { name, samples, read }
     }
 }
 
-/// Says what was read when its reader panics.
+/// A guard that prints the input if the target panics.
 #[derive(Debug)]
 pub struct Shown<'a> {
-    /// Of the whole run.
+    /// The seed of the run.
     pub seed: u64,
-    /// Who read.
+    /// The target's name.
     pub target: &'static str,
-    /// What.
+    /// The input.
     pub bytes: &'a [u8],
 }
 
@@ -161,10 +161,10 @@ impl Drop for Shown<'_> {
     }
 }
 
-/// How many inputs are asked for, or else `inputs`, and the seed.
+/// Returns the number of inputs and the seed from the environment. The defaults are `inputs` and 1.
 ///
 /// # Panics
-/// What the environment says is no number.
+/// A variable is not a number.
 #[must_use]
 pub fn asked(inputs: u64) -> (u64, u64) {
     let number =
@@ -172,10 +172,10 @@ pub fn asked(inputs: u64) -> (u64, u64) {
     (number("MESHKIT_FUZZ_INPUTS", inputs), number("MESHKIT_FUZZ_SEED", 1))
 }
 
-/// Gives the targets inputs in turn, `inputs` in all where nobody asks for more.
+/// Feeds mutated inputs to the targets in turn: `inputs` in total, unless the environment overrides it.
 ///
 /// # Panics
-/// A target did.
+/// A target panics.
 pub fn run<S>(samples: &S, targets: &[Target<S>], inputs: u64) {
     let (inputs, seed) = asked(inputs);
     let mut rng = Rng::new(seed);

@@ -1,4 +1,4 @@
-//! Plays a fleet of data-plane peers: see [`meshkit_chaos::fleet`].
+//! Simulates a fleet of data-plane peers: see [`meshkit_chaos::fleet`].
 
 use std::{
     io::{self, Write as _},
@@ -28,9 +28,9 @@ fn main() -> ExitCode {
 fn run(options: &Options) -> Result<Report, Failure> {
     if let Some(parent) = options.die_with_parent {
         set_parent_process_death_signal(Some(Signal::KILL))?;
-        // It may have ended before we asked.
+        // The parent may have exited before the call above.
         if getppid() != Pid::from_raw(parent) {
-            return Err(format!("--die-with-parent: our parent is not process {parent}").into());
+            return Err(format!("--die-with-parent: the parent is not process {parent}").into());
         }
     }
     if let Some(filter) = &options.log {
@@ -42,13 +42,13 @@ fn run(options: &Options) -> Result<Report, Failure> {
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(async {
-        let (mut asked, mut interrupted) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-        let told = async {
+        let (mut terminated, mut interrupted) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+        let stop = async {
             tokio::select! {
-                _ = asked.recv() => {}
+                _ = terminated.recv() => {}
                 _ = interrupted.recv() => {}
             }
         };
-        play::play(options, told).await
+        play::play(options, stop).await
     })
 }

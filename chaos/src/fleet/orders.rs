@@ -1,66 +1,66 @@
-//! What can be asked of a fleet while it runs: one order a line.
+//! Orders for a running fleet, one per line.
 //!
-//! | order | what it does |
+//! | order | effect |
 //! |---|---|
-//! | `crash PEER` | ends its process at once |
-//! | `stop PEER` | hands its shards over, and then ends its process |
+//! | `crash PEER` | stops the peer immediately |
+//! | `stop PEER` | hands its shards over, and then stops it |
 //! | `start PEER` | starts it again |
-//! | `cut PEER`, `mend PEER` | pulls its cable, and puts it back |
-//! | `delay PEER MS` | takes so long to prepare and to stop a shard |
-//! | `mute PEER`, `unmute PEER` | never says that it is done |
-//! | `refuse PEER`, `accept PEER` | cannot prepare anything |
-//! | `roll AT_ONCE DOWN_MS` | crashes and starts all, so many at once, each down for so long; waits until all is served |
+//! | `cut PEER`, `mend PEER` | partitions the peer, or heals it |
+//! | `delay PEER MS` | delays preparing and stopping a shard |
+//! | `mute PEER`, `unmute PEER` | stops or resumes acknowledgements |
+//! | `refuse PEER`, `accept PEER` | fails or accepts preparing shards |
+//! | `roll AT_ONCE DOWN_MS` | crashes and restarts all peers in batches; waits until all shards are served |
 //! | `load PATTERN` | plays a pattern of `--load`, starting from the current owners; waits until the leader has the new figures |
 //! | `served SECONDS` | waits until every shard is served |
-//! | `who` | who serves what |
-//! | `report` | what was seen so far |
-//! | `end` | the same, and ends |
+//! | `who` | lists the peer that serves each shard |
+//! | `report` | prints the report so far |
+//! | `end` | prints the report and exits |
 
 use std::{str::FromStr, time::Duration};
 
 use clap::ValueEnum as _;
 use node::LoadPattern;
 
-/// One of them.
+/// A parsed order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Order {
-    /// Something about one peer.
+    /// An order for one peer.
     Peer(String, ToPeer),
     /// A rolling restart.
     Roll {
-        /// How many at once.
+        /// Number of peers restarted at once.
         at_once: usize,
-        /// For how long each is down.
+        /// The downtime of each peer.
         down: Duration,
     },
-    /// Play another load.
+    /// Switch to another load pattern.
     Load(LoadPattern),
     /// Wait until every shard is served.
     Served(Duration),
-    /// Who serves what.
+    /// List the peer that serves each shard.
     Who,
-    /// What was seen so far.
+    /// Print the report so far.
     Report,
-    /// The end.
+    /// Print the report and exit.
     End,
 }
 
-/// What one peer is told.
+/// An order for one peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ToPeer {
-    /// End at once.
+    /// Stop immediately.
     Crash,
-    /// End in good order.
+    /// Stop gracefully.
     Stop,
-    /// Begin.
+    /// Start.
     Start,
-    /// Neither hear nor say anything, or do so again.
+    /// Partition the peer (true), or heal it (false).
     CutOff(bool),
-    /// Take so many ms.
+    /// Delay preparing and stopping a shard by this many ms.
     Delay(u64),
-    /// Never say that anything is done, or do so again.
+    /// Stop (true) or resume (false) sending acknowledgements.
     Mute(bool),
-    /// Prepare nothing, or do so again.
+    /// Fail (true) or accept (false) preparing shards.
     Refuse(bool),
 }
 
@@ -70,7 +70,7 @@ impl FromStr for Order {
     fn from_str(line: &str) -> Result<Self, String> {
         let words: Vec<&str> = line.split_whitespace().collect();
         let number = |text: &str| text.parse::<u64>().map_err(|_| format!("`{text}` is not a number"));
-        let (peer, told) = match words[..] {
+        let (peer, order) = match words[..] {
             ["roll", at_once, down] => {
                 let at_once = usize::try_from(number(at_once)?).unwrap_or(usize::MAX).max(1);
                 let down = Duration::from_millis(number(down)?);
@@ -91,9 +91,9 @@ impl FromStr for Order {
             ["unmute", peer] => (peer, ToPeer::Mute(false)),
             ["refuse", peer] => (peer, ToPeer::Refuse(true)),
             ["accept", peer] => (peer, ToPeer::Refuse(false)),
-            _ => return Err(format!("`{line}` is no order")),
+            _ => return Err(format!("`{line}` is not a valid order")),
         };
-        Ok(Self::Peer(peer.to_owned(), told))
+        Ok(Self::Peer(peer.to_owned(), order))
     }
 }
 
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn orders_are_read_and_nothing_else_is() {
+    fn valid_orders_parse_and_invalid_ones_do_not() {
         let crash = Order::Peer("peer-01".into(), ToPeer::Crash);
         assert_eq!("crash  peer-01".parse(), Ok(crash));
         let down = Duration::from_millis(200);

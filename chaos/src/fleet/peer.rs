@@ -1,4 +1,4 @@
-//! One peer of the fleet: the SDK's own, with a program that takes its time, fails or lies as it is told.
+//! One simulated peer: the SDK's peer, with an application that can be made slow, failing or faulty.
 
 use std::{
     sync::{
@@ -26,27 +26,27 @@ use super::{
     watchman::{Serves, Watchman},
 };
 
-/// How long the planted peer goes on after it said that it stopped.
+/// Time for which the planted peer keeps serving after it acknowledges a stop.
 const LIES_FOR: Duration = Duration::from_secs(3);
-/// Steps of a watch that wait while a peer is cut off; more wait in the connection.
+/// Maximum watch events queued while a peer is partitioned. Further events wait in the connection.
 const WAITING_MAX: usize = 64;
 
-/// How a peer behaves. It may be told otherwise at any time.
+/// The injected behaviour of a peer. It can be changed at any time.
 #[derive(Debug)]
-pub struct Manners {
-    /// How long it takes to prepare and to stop a shard, in ms.
+pub struct Behaviour {
+    /// Time to prepare or stop a shard, in ms.
     pub delay_ms: AtomicU64,
-    /// Never says that it has done anything.
+    /// Sends no acknowledgements.
     pub mute: AtomicBool,
-    /// Cannot prepare anything.
+    /// Fails to prepare any shard.
     pub refuses: AtomicBool,
-    /// Goes on serving after it said that it stopped.
+    /// Keeps serving after it acknowledges a stop.
     pub lies: AtomicBool,
-    /// Neither hears nor says anything.
+    /// Neither sends nor receives anything.
     cut_off: watch::Sender<bool>,
 }
 
-impl Default for Manners {
+impl Default for Behaviour {
     fn default() -> Self {
         Self {
             delay_ms: AtomicU64::new(0),
@@ -58,8 +58,8 @@ impl Default for Manners {
     }
 }
 
-impl Manners {
-    /// Cuts it off, or ends that.
+impl Behaviour {
+    /// Partitions the peer, or heals it.
     pub fn cut_off(&self, cut_off: bool) {
         self.cut_off.send_replace(cut_off);
     }
@@ -77,8 +77,8 @@ pub struct Simulated {
     client: Client,
     watchman: Arc<Watchman>,
     traffic: Arc<Traffic>,
-    /// How it behaves.
-    pub manners: Arc<Manners>,
+    /// Its injected behaviour.
+    pub behaviour: Arc<Behaviour>,
     running: Option<Running>,
 }
 
@@ -88,14 +88,14 @@ struct Running {
 }
 
 impl Simulated {
-    /// One that does not run yet. The client has its credential.
+    /// Creates a stopped peer. `client` has its credential.
     pub fn new(id: &str, client: Client, watchman: Arc<Watchman>, traffic: Arc<Traffic>) -> Self {
         Self {
             id: Arc::from(id),
             client,
             watchman,
             traffic,
-            manners: Arc::default(),
+            behaviour: Arc::default(),
             running: None,
         }
     }
@@ -105,26 +105,26 @@ impl Simulated {
         &self.id
     }
 
-    /// Whether it runs.
+    /// Returns true if it is running.
     pub fn is_running(&self) -> bool {
         self.running.is_some()
     }
 
-    /// Starts its process, as it were; it knows nothing of what was before.
+    /// Starts the peer with empty state, like a new process.
     pub fn start(&mut self) {
         if self.running.is_some() {
             return;
         }
-        let duty = Arc::new(Noted {
+        let duty = Arc::new(ReportingDuty {
             id: Arc::clone(&self.id),
-            manners: Arc::clone(&self.manners),
+            behaviour: Arc::clone(&self.behaviour),
             watchman: Arc::clone(&self.watchman),
             serving: Mutex::default(),
             load: Recorder::new(Arc::clone(&self.traffic)),
         });
-        let wire = Arc::new(Cable {
+        let wire = Arc::new(CuttableWire {
             wire: Arc::new(ClientWire::new(self.client.clone())),
-            manners: Arc::clone(&self.manners),
+            behaviour: Arc::clone(&self.behaviour),
         });
         let (stop, stopped) = oneshot::channel();
         let peer = Peer::over(wire, &self.id, Arc::clone(&duty) as _);
@@ -132,17 +132,17 @@ impl Simulated {
         *duty.serving.lock() = serving.clone();
         let peer = peer.reports(move || duty.load.report(&serving));
         let task = tokio::spawn(peer.run(async move {
-            // Dropped: it is killed, and that ends it in any case.
+            // A dropped sender means that the peer was killed, so stop in that case too.
             let _ = stopped.await;
         }));
         self.running = Some(Running { task, stop });
     }
 
-    /// Its process ends from one instant to the next.
+    /// Stops the peer immediately, like a crash.
     pub async fn crash(&mut self) {
         if let Some(running) = self.running.take() {
             running.task.abort();
-            // Nothing of it runs any more once this is over.
+            // Wait until the task has really ended.
             let _ = running.task.await;
             self.watchman.gone(&self.id);
         }
@@ -158,32 +158,32 @@ impl Simulated {
     }
 }
 
-/// Tells the watchman, and behaves.
-struct Noted {
+/// The peer's application. It reports to the watchman and applies the injected behaviour.
+struct ReportingDuty {
     id: Arc<str>,
-    manners: Arc<Manners>,
+    behaviour: Arc<Behaviour>,
     watchman: Arc<Watchman>,
     serving: Mutex<Serving>,
     load: Recorder,
 }
 
-/// A peer that lies, and would serve whatever its lease says.
-struct Lies(Token);
+/// A faulty peer that serves regardless of its lease.
+struct IgnoresLease(Token);
 
-impl Serves for Lies {
+impl Serves for IgnoresLease {
     fn token(&self, _: &ShardKey) -> Option<Token> {
         Some(self.0)
     }
 }
 
-impl Duty for Noted {
+impl Duty for ReportingDuty {
     fn prepare(&self, _: &ShardKey) -> BoxFuture<'static, std::result::Result<(), String>> {
-        let (delay_ms, refuses) = (&self.manners.delay_ms, &self.manners.refuses);
+        let (delay_ms, refuses) = (&self.behaviour.delay_ms, &self.behaviour.refuses);
         let (delay_ms, refuses) = (delay_ms.load(Ordering::Relaxed), refuses.load(Ordering::Relaxed));
         async move {
-            Manners::take_time(delay_ms).await;
+            Behaviour::take_time(delay_ms).await;
             if refuses {
-                Err("as it was told".to_owned())
+                Err("injected failure".to_owned())
             } else {
                 Ok(())
             }
@@ -194,8 +194,8 @@ impl Duty for Noted {
     fn abandon(&self, _: &ShardKey) {}
 
     fn start(&self, shard: &ShardKey, token: Token) {
-        let serves: Arc<dyn Serves> = match self.manners.lies.load(Ordering::Relaxed) {
-            true => Arc::new(Lies(token)),
+        let serves: Arc<dyn Serves> = match self.behaviour.lies.load(Ordering::Relaxed) {
+            true => Arc::new(IgnoresLease(token)),
             false => Arc::new(self.serving.lock().clone()),
         };
         self.load.start(shard, &self.id);
@@ -204,8 +204,8 @@ impl Duty for Noted {
 
     fn stop(&self, shard: &ShardKey, _: Token, _: Why) -> BoxFuture<'static, ()> {
         self.load.stop(shard);
-        let delay_ms = self.manners.delay_ms.load(Ordering::Relaxed);
-        if self.manners.lies.load(Ordering::Relaxed) {
+        let delay_ms = self.behaviour.delay_ms.load(Ordering::Relaxed);
+        if self.behaviour.lies.load(Ordering::Relaxed) {
             let (watchman, id, shard) = (Arc::clone(&self.watchman), Arc::clone(&self.id), shard.clone());
             tokio::spawn(async move {
                 tokio::time::sleep(LIES_FOR).await;
@@ -214,27 +214,27 @@ impl Duty for Noted {
         } else {
             self.watchman.stopped(&self.id, shard);
         }
-        Manners::take_time(delay_ms).boxed()
+        Behaviour::take_time(delay_ms).boxed()
     }
 }
 
-/// What a peer hears and says, until it is pulled out.
-struct Cable {
+/// The peer's connection to the mesh, which can be cut.
+struct CuttableWire {
     wire: Arc<dyn Wire>,
-    manners: Arc<Manners>,
+    behaviour: Arc<Behaviour>,
 }
 
-impl Cable {
+impl CuttableWire {
     fn is_out(&self) -> bool {
-        *self.manners.cut_off.borrow()
+        *self.behaviour.cut_off.borrow()
     }
 }
 
 fn cut_off() -> Error {
-    Error::deadline("the cable is out", "")
+    Error::deadline("injected partition", "")
 }
 
-impl Wire for Cable {
+impl Wire for CuttableWire {
     fn heartbeat(&self, request: HeartbeatRequest) -> BoxFuture<'static, Result<HeartbeatResponse>> {
         if self.is_out() {
             return async { Err(cut_off()) }.boxed();
@@ -243,7 +243,7 @@ impl Wire for Cable {
     }
 
     fn acknowledge(&self, request: AcknowledgeMoveRequest) -> BoxFuture<'static, Result<()>> {
-        if self.is_out() || self.manners.mute.load(Ordering::Relaxed) {
+        if self.is_out() || self.behaviour.mute.load(Ordering::Relaxed) {
             return async { Err(cut_off()) }.boxed();
         }
         self.wire.acknowledge(request)
@@ -251,17 +251,17 @@ impl Wire for Cable {
 
     fn follow(&self, request: WatchShardsRequest, known: Known) -> mpsc::Receiver<Heard> {
         let mut heard = self.wire.follow(request, known);
-        let mut out = self.manners.cut_off.subscribe();
-        let (tell, told) = mpsc::channel(WAITING_MAX);
-        // Ends with the watch, or when nobody listens.
+        let mut out = self.behaviour.cut_off.subscribe();
+        let (sender, receiver) = mpsc::channel(WAITING_MAX);
+        // The task ends with the watch, or when the receiver is dropped.
         tokio::spawn(async move {
             while let Some(next) = heard.recv().await {
                 let mended = out.wait_for(|out| !*out).await.is_ok();
-                if !mended || tell.send(next).await.is_err() {
+                if !mended || sender.send(next).await.is_err() {
                     return;
                 }
             }
         });
-        told
+        receiver
     }
 }

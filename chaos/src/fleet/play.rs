@@ -1,4 +1,4 @@
-//! Plays a fleet from its first heartbeat to its report.
+//! Runs a fleet from its first heartbeat to its report.
 
 use std::{
     io::{self, BufRead as _, Write as _},
@@ -22,32 +22,32 @@ use super::{
     watchman::Watchman,
 };
 
-/// How often the watchman looks.
+/// Interval between the watchman's checks.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// The peers begin within this time, so that their heartbeats are spread.
+/// The peers' starts are spread over this time, to spread their heartbeats.
 const BEGIN_WITHIN: Duration = Duration::from_secs(1);
-/// How long a rolling restart waits until all is served again after each round.
+/// Timeout for all shards to be served again after each batch of a rolling restart.
 const ROUND_WITHIN: Duration = Duration::from_secs(60);
-/// The time in which a new load has to reach the leader.
+/// Timeout for a new load to reach the leader.
 const REPORTED_WITHIN: Duration = Duration::from_secs(60);
-/// Orders that wait.
+/// Maximum number of queued orders.
 const ORDERS_MAX: usize = 64;
 
-/// Plays it. `told` resolves when somebody asks for the end.
+/// Runs the fleet until `stop` resolves, its time is up, or its orders end.
 ///
 /// # Errors
-/// Where it cannot be made ready.
-pub async fn play(options: &Options, told: impl Future<Output = ()>) -> Result<Report, Failure> {
+/// The fleet does not become ready.
+pub async fn play(options: &Options, stop: impl Future<Output = ()>) -> Result<Report, Failure> {
     let deadline = Instant::now() + options.ready_within;
     let fleet = setup::fleet(options).await?;
-    let mut playing = Playing {
+    let mut playing = Runner {
         began: Instant::now(),
         options: options.clone(),
         watchman: Arc::clone(&fleet.watchman),
         fleet,
     };
     let looking = tokio::spawn(look(Arc::clone(&playing.watchman)));
-    let outcome = playing.run(deadline, told).await;
+    let outcome = playing.run(deadline, stop).await;
     looking.abort();
     outcome?;
     playing.watchman.look();
@@ -67,16 +67,16 @@ async fn look(watchman: Arc<Watchman>) {
     }
 }
 
-struct Playing {
+struct Runner {
     began: Instant,
     options: Options,
     watchman: Arc<Watchman>,
     fleet: Fleet,
 }
 
-/// What an order is answered with.
+/// The response to an order.
 #[derive(Serialize)]
-struct Answer<T> {
+struct Response<T> {
     ok: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
@@ -84,8 +84,8 @@ struct Answer<T> {
     more: Option<T>,
 }
 
-impl Playing {
-    async fn run(&mut self, deadline: Instant, told: impl Future<Output = ()>) -> Result<(), Failure> {
+impl Runner {
+    async fn run(&mut self, deadline: Instant, stop: impl Future<Output = ()>) -> Result<(), Failure> {
         let pause = BEGIN_WITHIN / self.options.peers.max(1);
         for peer in &mut self.fleet.peers {
             peer.start();
@@ -102,71 +102,71 @@ impl Playing {
             write(file, &self.report())?;
         }
         if self.options.orders {
-            answer::<()>(Ok(None));
+            respond::<()>(Ok(None));
         }
         let end = self.options.lasts.map(|lasts| Instant::now() + lasts);
-        let mut told = std::pin::pin!(told);
+        let mut stop = std::pin::pin!(stop);
         let mut orders = self.options.orders.then(orders);
         loop {
             tokio::select! {
-                () = &mut told => return Ok(()),
+                () = &mut stop => return Ok(()),
                 () = sleep_until(end) => return Ok(()),
                 line = next(&mut orders) => match line {
-                    Some(line) => if !self.obey(&line).await { return Ok(()) },
+                    Some(line) => if !self.execute(&line).await { return Ok(()) },
                     None => return Ok(()),
                 },
             }
         }
     }
 
-    /// False where it was the last.
-    async fn obey(&mut self, line: &str) -> bool {
+    /// Executes one order. Returns false if the fleet must stop.
+    async fn execute(&mut self, line: &str) -> bool {
         match line.parse() {
-            Ok(Order::Peer(id, told)) => {
+            Ok(Order::Peer(id, order)) => {
                 let peer = self.fleet.peers.iter_mut().find(|peer| **peer.id() == *id);
                 let done = match peer {
                     Some(peer) => {
-                        tell(peer, told).await;
+                        tell(peer, order).await;
                         Ok(None)
                     }
                     None => Err(format!("there is no peer {id}")),
                 };
-                answer::<()>(done);
+                respond::<()>(done);
             }
             Ok(Order::Roll { at_once, down }) => {
                 let rolled = self.roll(at_once, down).await.map_err(|error| error.to_string());
-                answer(rolled.map(|()| Some(self.report())));
+                respond(rolled.map(|()| Some(self.report())));
             }
             Ok(Order::Load(pattern)) => {
                 self.fleet.traffic.set(pattern, self.watchman.serving());
                 let reported = setup::load_reported(&self.fleet, Instant::now() + REPORTED_WITHIN).await;
-                answer::<()>(reported.map(|()| None).map_err(|error| error.to_string()));
+                respond::<()>(reported.map(|()| None).map_err(|error| error.to_string()));
             }
             Ok(Order::Served(within)) => {
                 let served = self
                     .served(Instant::now() + within)
                     .await
                     .map_err(|error| error.to_string());
-                answer(served.map(|()| Some(self.report())));
+                respond(served.map(|()| Some(self.report())));
             }
             Ok(Order::Who) => {
                 let serving = self.watchman.serving();
                 let who = serving
                     .into_iter()
                     .map(|(shard, peer)| (shard.to_string(), peer.to_string()));
-                answer(Ok(Some(std::collections::BTreeMap::from([(
+                respond(Ok(Some(std::collections::BTreeMap::from([(
                     "who",
                     who.collect::<std::collections::BTreeMap<_, _>>(),
                 )]))));
             }
-            Ok(Order::Report) => answer(Ok(Some(self.report()))),
+            Ok(Order::Report) => respond(Ok(Some(self.report()))),
             Ok(Order::End) => return false,
-            Err(why) => answer::<()>(Err(why)),
+            Err(why) => respond::<()>(Err(why)),
         }
         true
     }
 
-    /// Crashes and starts all peers, some at once, as a rolling restart does.
+    /// Crashes and restarts all peers in batches of `at_once`.
     async fn roll(&mut self, at_once: usize, down: Duration) -> Result<(), Failure> {
         for first in (0..self.fleet.peers.len()).step_by(at_once) {
             let end = (first + at_once).min(self.fleet.peers.len());
@@ -182,7 +182,7 @@ impl Playing {
         Ok(())
     }
 
-    /// Waits until every shard is served by somebody.
+    /// Waits until every shard is served.
     async fn served(&self, deadline: Instant) -> Result<(), Failure> {
         loop {
             self.watchman.look();
@@ -205,35 +205,35 @@ impl Playing {
     }
 }
 
-async fn tell(peer: &mut Simulated, told: ToPeer) {
-    match told {
+async fn tell(peer: &mut Simulated, order: ToPeer) {
+    match order {
         ToPeer::Crash => peer.crash().await,
         ToPeer::Stop => peer.stop().await,
         ToPeer::Start => peer.start(),
-        ToPeer::CutOff(out) => peer.manners.cut_off(out),
-        ToPeer::Delay(ms) => peer.manners.delay_ms.store(ms, Ordering::Relaxed),
-        ToPeer::Mute(mute) => peer.manners.mute.store(mute, Ordering::Relaxed),
-        ToPeer::Refuse(refuses) => peer.manners.refuses.store(refuses, Ordering::Relaxed),
+        ToPeer::CutOff(out) => peer.behaviour.cut_off(out),
+        ToPeer::Delay(ms) => peer.behaviour.delay_ms.store(ms, Ordering::Relaxed),
+        ToPeer::Mute(mute) => peer.behaviour.mute.store(mute, Ordering::Relaxed),
+        ToPeer::Refuse(refuses) => peer.behaviour.refuses.store(refuses, Ordering::Relaxed),
     }
 }
 
-fn answer<T: Serialize>(outcome: Result<Option<T>, String>) {
-    let answer = match outcome {
-        Ok(more) => Answer {
+fn respond<T: Serialize>(outcome: Result<Option<T>, String>) {
+    let respond = match outcome {
+        Ok(more) => Response {
             ok: true,
             error: None,
             more,
         },
-        Err(why) => Answer {
+        Err(why) => Response {
             ok: false,
             error: Some(why),
             more: None,
         },
     };
-    say(&answer);
+    say(&respond);
 }
 
-/// Writes a line of JSON. Whoever does not read it any more has gone.
+/// Writes a line of JSON. Ignores errors, which mean that the reader has exited.
 pub fn say(what: &impl Serialize) {
     let mut out = io::stdout().lock();
     if let Ok(line) = serde_json::to_string(what) {
@@ -241,18 +241,18 @@ pub fn say(what: &impl Serialize) {
     }
 }
 
-/// Lines of stdin; none after the last.
+/// Returns a channel of the lines of stdin, which closes at the end of input.
 fn orders() -> mpsc::Receiver<String> {
-    let (tell, told) = mpsc::channel(ORDERS_MAX);
-    // Ends with stdin, or with the process.
+    let (sender, lines) = mpsc::channel(ORDERS_MAX);
+    // The thread ends with stdin, or with the process.
     std::thread::spawn(move || {
         for line in io::stdin().lock().lines().map_while(Result::ok) {
-            if tell.blocking_send(line).is_err() {
+            if sender.blocking_send(line).is_err() {
                 return;
             }
         }
     });
-    told
+    lines
 }
 
 async fn next(orders: &mut Option<mpsc::Receiver<String>>) -> Option<String> {

@@ -1,32 +1,32 @@
-//! What a fleet has to tell.
+//! The report of a fleet.
 
 use std::time::Duration;
 
 use serde::Serialize;
 
-use super::watchman::Seen;
+use super::watchman::Observations;
 
-/// What came of it.
+/// The results of a fleet's run so far.
 #[derive(Debug, Clone, Serialize)]
 pub struct Report {
-    /// How many peers there are.
+    /// Number of peers.
     pub peers: u32,
-    /// How many run.
+    /// Number of running peers.
     pub running: u32,
-    /// How many shards there are.
+    /// Number of shards.
     pub shards: u32,
-    /// How long the fleet has run, in ms.
+    /// The fleet's running time, in ms.
     pub ran_ms: u64,
-    /// Hand-overs a second, in thousandths.
+    /// Hand-overs per second, in thousandths.
     pub handed_over_milli_per_s: u64,
-    /// What was seen.
+    /// The watchman's observations.
     #[serde(flatten)]
-    pub seen: Seen,
+    pub seen: Observations,
 }
 
 impl Report {
-    /// Of what was seen in so much time.
-    pub fn of(peers: u32, running: u32, shards: u32, ran: Duration, seen: Seen) -> Self {
+    /// Creates a report from the observations made during `ran`.
+    pub fn of(peers: u32, running: u32, shards: u32, ran: Duration, seen: Observations) -> Self {
         let ran_ms = u64::try_from(ran.as_millis()).unwrap_or(u64::MAX);
         Self {
             peers,
@@ -38,7 +38,7 @@ impl Report {
         }
     }
 
-    /// Whether nothing was violated.
+    /// Returns true if there was no violation.
     pub fn held(&self) -> bool {
         self.seen.violations == 0
     }

@@ -1,4 +1,4 @@
-//! From a mesh that runs to a fleet that can be played: tokens, peers, a namespace.
+//! Sets up a fleet on a running mesh: tokens, peers and a namespace.
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -18,27 +18,27 @@ use tokio::time::Instant;
 
 use super::{load::Traffic, options::Options, peer::Simulated, watchman::Watchman};
 
-/// Peers that are registered at once.
+/// Number of concurrent registrations.
 const AT_ONCE: usize = 16;
-/// How long the peers' tokens are good for.
+/// Lifetime of the peers' tokens.
 const TOKEN_TTL: Duration = Duration::from_secs(30 * 86_400);
-/// How often the mesh is asked whether it is so far.
+/// Interval between polls of the mesh.
 const ASK_EVERY: Duration = Duration::from_millis(200);
-/// A page of a list.
+/// Page size of list requests.
 const PAGE: u32 = 1_000;
 /// A reported load counts as current if it is this close to the played one.
 const LOAD_TOLERANCE_PERCENT: u64 = 1;
 
-/// What goes wrong while a fleet is made.
+/// An error while setting up or running a fleet.
 pub type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 /// The administrator's client, and the peers, registered and not yet running.
 pub struct Fleet {
-    /// Whoever makes the namespace.
+    /// The client that creates the namespace.
     pub admin: Client,
     /// In order of their ids.
     pub peers: Vec<Simulated>,
-    /// Who looks on.
+    /// The ownership checker.
     pub watchman: Arc<Watchman>,
     /// The load of the shards.
     pub traffic: Arc<Traffic>,
@@ -49,7 +49,8 @@ pub fn peer_id(options: &Options, number: u32) -> String {
     format!("{}{number:04}", options.prefix)
 }
 
-/// A client of the context. HTTP/2: what a fleet costs is to be the peers', not the packets'.
+/// Creates a client from the context. It uses HTTP/2, so that QUIC's packet processing does not dominate the fleet's
+/// cost.
 fn client(context: &Path) -> Result<Client, Failure> {
     let flags = Flags {
         context: Some(context.to_owned()),
@@ -66,7 +67,7 @@ fn client(context: &Path) -> Result<Client, Failure> {
 /// Registers the peers.
 ///
 /// # Errors
-/// What the mesh refuses, or a key that cannot be used.
+/// The mesh rejects a request, or the key cannot be used.
 pub async fn fleet(options: &Options) -> Result<Fleet, Failure> {
     let admin = client(&options.context)?;
     let shards = (0..options.shards).map(|shard| ShardKey {
@@ -97,7 +98,7 @@ pub async fn fleet(options: &Options) -> Result<Fleet, Failure> {
             Arc::clone(&traffic),
         );
         let lies = options.plant.as_deref() == Some(&id);
-        peer.manners.lies.store(lies, std::sync::atomic::Ordering::Relaxed);
+        peer.behaviour.lies.store(lies, std::sync::atomic::Ordering::Relaxed);
         peers.push(peer);
     }
     Ok(Fleet {
@@ -127,7 +128,7 @@ async fn register(admin: &Client, options: &Options, number: u32) -> Result<(), 
 /// Waits until the mesh sees all peers alive.
 ///
 /// # Errors
-/// After `deadline`, with how many are not.
+/// `deadline` passes. The error has the number of live peers.
 pub async fn all_alive(admin: &Client, options: &Options, deadline: Instant) -> Result<(), Failure> {
     loop {
         let alive = alive(admin, &options.prefix).await?;
@@ -197,10 +198,10 @@ async fn outdated_reports(fleet: &Fleet) -> Result<usize, Failure> {
     }
 }
 
-/// Makes the namespace, where it is not there, and waits until it has all its shards.
+/// Creates the namespace if it does not exist, and waits until it has all its shards.
 ///
 /// # Errors
-/// What the mesh refuses; after `deadline`; where it is there with another number of shards.
+/// The mesh rejects a request, `deadline` passes, or the namespace exists with another number of shards.
 pub async fn namespace(admin: &Client, options: &Options, deadline: Instant) -> Result<Namespace, Failure> {
     let request = CreateNamespaceRequest {
         id: options.namespace.clone(),

@@ -1,4 +1,4 @@
-//! Who serves what, at every moment, by one clock; and what must not be.
+//! Tracks which peer serves each shard, on a single clock, and detects ownership violations.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -10,12 +10,12 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::time::Instant;
 
-/// Violations that are told; more are counted.
-const TOLD_MAX: usize = 50;
+/// Maximum number of violations reported in detail. Further ones are only counted.
+const REPORTED_MAX: usize = 50;
 
-/// Whether a peer would serve a request for a shard at this moment.
+/// Reports whether a peer would serve a request for a shard right now.
 pub trait Serves: Send + Sync {
-    /// The token under which it would; none where it would refuse.
+    /// Returns the token under which it would serve, or `None` if it would reject the request.
     fn token(&self, shard: &ShardKey) -> Option<Token>;
 }
 
@@ -25,113 +25,113 @@ impl Serves for Serving {
     }
 }
 
-/// What must not be.
+/// A violation of the ownership guarantees.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(tag = "violation", rename_all = "kebab-case")]
 pub enum Violation {
     /// Two peers would serve one shard.
     ServedTwice {
-        /// Which.
+        /// The shard.
         shard: String,
-        /// Who began first, and under which token.
+        /// The peer that started first, and its token.
         first: String,
-        /// Who began then.
+        /// The peer that started second, and its token.
         second: String,
-        /// When it was seen, in ms since the fleet began.
+        /// Time of detection, in ms since the fleet started.
         at_ms: u64,
     },
-    /// A shard's token is not greater than that of the owner before.
+    /// A shard's token is not greater than that of the previous owner.
     TokenNotGrown {
-        /// Which.
+        /// The shard.
         shard: String,
-        /// Who had it, and under which token.
+        /// The previous owner and its token.
         before: String,
-        /// Who has it now.
+        /// The new owner and its token.
         now: String,
-        /// When, in ms since the fleet began.
+        /// Time of detection, in ms since the fleet started.
         at_ms: u64,
     },
-    /// Nobody would serve a shard.
+    /// No peer served a shard for too long.
     Unserved {
-        /// Which.
+        /// The shard.
         shard: String,
-        /// Since when, in ms since the fleet began.
+        /// Start of the gap, in ms since the fleet started.
         since_ms: u64,
-        /// For how long it had been so when it was seen, or was over.
+        /// Length of the gap at the time of detection.
         for_ms: u64,
     },
 }
 
-/// What was seen.
+/// The watchman's counters and violations.
 #[derive(Debug, Clone, Default, Serialize)]
-pub struct Seen {
-    /// How often a peer began to serve a shard.
+pub struct Observations {
+    /// Number of times that a peer started to serve a shard.
     pub starts: u64,
-    /// How often that was another one than before.
+    /// Number of those starts in which the owner changed.
     pub handed_over: u64,
-    /// Shards that somebody would serve now.
+    /// Number of shards that are served now.
     pub served: u32,
-    /// The longest that a shard was served by nobody, once all were served; in ms.
+    /// The longest time that a shard was unserved after all had been served, in ms.
     pub unserved_longest_ms: u64,
-    /// Which one that was.
+    /// The shard with that longest gap.
     pub unserved_longest: Option<String>,
-    /// How many violations there were.
+    /// Number of violations.
     pub violations: u64,
-    /// The first of them.
+    /// The first violations.
     pub told: Vec<Violation>,
 }
 
-/// One peer that began to serve a shard.
+/// One peer's period of serving a shard.
 struct Span {
     peer: Arc<str>,
     token: Token,
     serves: Arc<dyn Serves>,
-    /// Told of as serving beside another: once is enough.
+    /// True once its overlap with another peer was reported.
     told: bool,
 }
 
 #[derive(Default)]
-struct Book {
-    /// Nearly always one; what was ended is not in it.
+struct ShardState {
+    /// The open spans. There is almost always exactly one.
     spans: Vec<Span>,
     last: Option<(Arc<str>, Token)>,
     unserved_since: Option<Duration>,
     told: bool,
 }
 
-/// Looks on.
+/// Checks the ownership of all shards.
 pub struct Watchman {
     began: Instant,
     unserved_max: Duration,
-    books: Mutex<Books>,
+    books: Mutex<Ledger>,
 }
 
-struct Books {
-    shards: BTreeMap<ShardKey, Book>,
-    /// From when on nobody may go unserved for long.
+struct Ledger {
+    shards: BTreeMap<ShardKey, ShardState>,
+    /// True once every shard must be served.
     all_served: bool,
-    seen: Seen,
+    seen: Observations,
 }
 
 impl Watchman {
-    /// Over these shards, which may be served by nobody for so long.
+    /// Creates a checker for `shards`. A shard may be unserved for up to `unserved_max`.
     pub fn new(shards: impl IntoIterator<Item = ShardKey>, unserved_max: Duration) -> Self {
-        let shards = shards.into_iter().map(|shard| (shard, Book::default()));
+        let shards = shards.into_iter().map(|shard| (shard, ShardState::default()));
         Self {
             began: Instant::now(),
             unserved_max,
-            books: Mutex::new(Books {
+            books: Mutex::new(Ledger {
                 shards: shards.collect(),
                 all_served: false,
-                seen: Seen::default(),
+                seen: Observations::default(),
             }),
         }
     }
 
-    /// A peer serves a shard from now on.
+    /// Records that a peer starts to serve a shard.
     pub fn started(&self, peer: &Arc<str>, shard: &ShardKey, token: Token, serves: Arc<dyn Serves>) {
         let at_ms = ms(self.began.elapsed());
-        let Books { shards, seen, .. } = &mut *self.books.lock();
+        let Ledger { shards, seen, .. } = &mut *self.books.lock();
         let book = shards.entry(shard.clone()).or_default();
         seen.starts += 1;
         let another = book.last.as_ref().is_some_and(|(before, _)| before != peer);
@@ -159,34 +159,34 @@ impl Watchman {
             serves,
             told: false,
         });
-        twice(shard, book, seen, at_ms);
+        check_overlap(shard, book, seen, at_ms);
     }
 
-    /// A peer does not serve a shard any more.
+    /// Records that a peer has stopped serving a shard.
     pub fn stopped(&self, peer: &str, shard: &ShardKey) {
         if let Some(book) = self.books.lock().shards.get_mut(shard) {
             book.spans.retain(|span| &*span.peer != peer);
         }
     }
 
-    /// A peer's process is gone, and serves nothing.
+    /// Records that a peer's process has ended, so it serves nothing.
     pub fn gone(&self, peer: &str) {
         for book in self.books.lock().shards.values_mut() {
             book.spans.retain(|span| &*span.peer != peer);
         }
     }
 
-    /// Looks at all shards. Called often: what lasts shorter than the time between two looks is only seen where a peer begins.
+    /// Checks all shards. Call this often: an overlap between two checks is detected only if a peer starts during it.
     pub fn look(&self) {
         let at = self.began.elapsed();
-        let Books {
+        let Ledger {
             shards,
             all_served,
             seen,
         } = &mut *self.books.lock();
         let mut served = 0;
         for (shard, book) in shards.iter_mut() {
-            twice(shard, book, seen, ms(at));
+            check_overlap(shard, book, seen, ms(at));
             let is_served = book.spans.iter().any(|span| span.serves.token(shard).is_some());
             served += u32::from(is_served);
             if !*all_served {
@@ -222,17 +222,17 @@ impl Watchman {
         seen.served = served;
     }
 
-    /// From now on every shard is to be served.
+    /// Requires every shard to be served from now on.
     pub fn all_are_to_be_served(&self) {
         self.books.lock().all_served = true;
     }
 
-    /// What was seen so far.
-    pub fn seen(&self) -> Seen {
+    /// Returns the observations so far.
+    pub fn seen(&self) -> Observations {
         self.books.lock().seen.clone()
     }
 
-    /// Who would serve each shard now.
+    /// Returns the peer that would serve each shard now.
     pub fn serving(&self) -> BTreeMap<ShardKey, Arc<str>> {
         let books = self.books.lock();
         let serving = books.shards.iter().filter_map(|(shard, book)| {
@@ -243,8 +243,8 @@ impl Watchman {
     }
 }
 
-/// Notes where more than one would serve a shard at this moment.
-fn twice(shard: &ShardKey, book: &mut Book, seen: &mut Seen, at_ms: u64) {
+/// Records a violation if more than one peer would serve the shard now.
+fn check_overlap(shard: &ShardKey, book: &mut ShardState, seen: &mut Observations, at_ms: u64) {
     if book.spans.len() < 2 {
         return;
     }
@@ -265,9 +265,9 @@ fn twice(shard: &ShardKey, book: &mut Book, seen: &mut Seen, at_ms: u64) {
     }
 }
 
-fn note(seen: &mut Seen, violation: Violation) {
+fn note(seen: &mut Observations, violation: Violation) {
     seen.violations += 1;
-    if seen.told.len() < TOLD_MAX {
+    if seen.told.len() < REPORTED_MAX {
         seen.told.push(violation);
     }
 }
@@ -282,9 +282,9 @@ mod tests {
 
     use super::*;
 
-    struct Says(AtomicBool, Token);
+    struct FakePeer(AtomicBool, Token);
 
-    impl Serves for Says {
+    impl Serves for FakePeer {
         fn token(&self, _: &ShardKey) -> Option<Token> {
             self.0.load(Ordering::Relaxed).then_some(self.1)
         }
@@ -297,22 +297,22 @@ mod tests {
         }
     }
 
-    fn says(epoch: u64) -> Arc<Says> {
+    fn fake_peer(epoch: u64) -> Arc<FakePeer> {
         let token = Token {
             mesh_epoch: 1,
             shard_epoch: epoch,
         };
-        Arc::new(Says(AtomicBool::new(true), token))
+        Arc::new(FakePeer(AtomicBool::new(true), token))
     }
 
-    fn start(watchman: &Watchman, peer: &str, says: &Arc<Says>) {
-        watchman.started(&Arc::from(peer), &key(), says.1, Arc::clone(says) as _);
+    fn start(watchman: &Watchman, peer: &str, fake_peer: &Arc<FakePeer>) {
+        watchman.started(&Arc::from(peer), &key(), fake_peer.1, Arc::clone(fake_peer) as _);
     }
 
     #[test]
-    fn a_hand_over_in_order_is_none_of_its_business() {
+    fn orderly_hand_over_is_no_violation() {
         let watchman = Watchman::new([key()], Duration::from_secs(60));
-        let (one, two) = (says(1), says(2));
+        let (one, two) = (fake_peer(1), fake_peer(2));
         start(&watchman, "a", &one);
         watchman.look();
         watchman.stopped("a", &key());
@@ -327,9 +327,9 @@ mod tests {
     }
 
     #[test]
-    fn two_at_once_are_seen_when_the_second_begins_and_when_the_first_comes_back() {
+    fn overlap_is_detected_when_second_starts_or_first_resumes() {
         let watchman = Watchman::new([key()], Duration::from_secs(60));
-        let (one, two) = (says(1), says(2));
+        let (one, two) = (fake_peer(1), fake_peer(2));
         start(&watchman, "a", &one);
         start(&watchman, "b", &two);
         let told = watchman.seen().told;
@@ -340,7 +340,7 @@ mod tests {
 
         let watchman = Watchman::new([key()], Duration::from_secs(60));
         start(&watchman, "a", &one);
-        // Its lease is over; it has only not said yet that it stopped.
+        // Its lease has expired, but it has not acknowledged the stop yet.
         one.0.store(false, Ordering::Relaxed);
         start(&watchman, "b", &two);
         watchman.look();
@@ -348,22 +348,22 @@ mod tests {
         one.0.store(true, Ordering::Relaxed);
         watchman.look();
         watchman.look();
-        assert_eq!(watchman.seen().violations, 1, "told once");
+        assert_eq!(watchman.seen().violations, 1, "reported once");
     }
 
     #[test]
-    fn a_token_that_does_not_grow_is_seen() {
+    fn token_that_does_not_increase_is_detected() {
         let watchman = Watchman::new([key()], Duration::from_secs(60));
-        let (one, same) = (says(2), says(2));
+        let (one, same) = (fake_peer(2), fake_peer(2));
         start(&watchman, "a", &one);
         watchman.gone("a");
-        // The same peer may serve again under its token; nobody else may.
+        // A peer may serve again under its own token, but no other peer may.
         start(&watchman, "a", &one);
         watchman.gone("a");
         assert_eq!(watchman.seen().violations, 0);
         start(&watchman, "b", &same);
         watchman.gone("b");
-        start(&watchman, "b", &says(1));
+        start(&watchman, "b", &fake_peer(1));
         let told = watchman.seen().told;
         assert!(
             matches!(
@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shard_that_nobody_serves_is_seen_and_measured() {
+    fn unserved_shard_is_detected_and_measured() {
         let watchman = Watchman::new([key()], Duration::from_millis(20));
         watchman.look();
         assert_eq!(watchman.seen().violations, 0, "not before all were served");
@@ -384,7 +384,7 @@ mod tests {
         std::thread::sleep(Duration::from_millis(40));
         watchman.look();
         watchman.look();
-        start(&watchman, "a", &says(1));
+        start(&watchman, "a", &fake_peer(1));
         watchman.look();
         let seen = watchman.seen();
         assert_eq!(seen.violations, 1);

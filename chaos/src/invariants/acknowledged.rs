@@ -20,7 +20,7 @@ pub(super) fn check(evidence: &Evidence) -> Findings {
     findings
 }
 
-/// Whether a node has what was acknowledged; none where nothing was, or where it was a read.
+/// Returns true if the node has the acknowledged write. Returns `None` for reads and unacknowledged operations.
 fn kept(operation: &Operation, node: &Node) -> Option<bool> {
     let own = |recorded: &Recorded| {
         let origin = &recorded.unit.origin;

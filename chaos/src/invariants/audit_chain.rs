@@ -1,5 +1,5 @@
-//! The audit chain is whole on every node: each revision follows the one before, and the chain computed again from the
-//! bytes of the history rows is the chain that was stored with them, up to the head.
+//! The audit chain is intact on every node. Each revision follows the previous one. The chain recomputed from the
+//! history rows equals the stored chain, up to the head.
 
 use statemachine::{Hash, Position, Revision, audit};
 
@@ -22,14 +22,14 @@ fn walk(node: &Node, findings: &mut Findings) {
         let here = unit.position;
         findings.check(here.revision == parent.revision.next() && unit.parent == parent, || {
             format!(
-                "n{}: {here} says that it follows {}, and comes after {parent}",
+                "n{}: {here} names {} as its parent, but comes after {parent}",
                 node.id, unit.parent
             )
         });
         chain = audit::extend(chain, &recorded.bytes);
         findings.check(chain == recorded.chain, || {
             format!(
-                "n{}: at {here} the chain comes to {chain}, stored is {}",
+                "n{}: at {here} the computed chain is {chain}, but the stored one is {}",
                 node.id, recorded.chain
             )
         });

@@ -1,10 +1,10 @@
-//! A backup is the mesh as it was: it holds what was acknowledged before it was asked for, history from the floor on,
-//! and the state that the history says; and it can be restored, to a mesh that goes on where it ends.
+//! A backup is a consistent copy of the mesh. It has every write acknowledged before it was requested, history from the
+//! floor, and the matching state. Restoring it gives a mesh that continues from its position.
 
 use super::Findings;
 use crate::{
     evidence::{Evidence, Node},
-    restored::{Held, Restored},
+    restored::{BackupSummary, Restored},
 };
 
 pub(super) fn check(evidence: &Evidence) -> Findings {
@@ -15,31 +15,31 @@ pub(super) fn check(evidence: &Evidence) -> Findings {
     for restored in &evidence.backups {
         let name = format!("the backup of n{} after {}", restored.node, restored.seen.0);
         match &restored.outcome {
-            Ok(held) => holds(restored, held, node, &name, &mut findings),
+            Ok(summary) => holds(restored, summary, node, &name, &mut findings),
             Err(why) => findings.check(false, || format!("{name}: {why}")),
         }
     }
     findings
 }
 
-fn holds(restored: &Restored, held: &Held, node: &Node, name: &str, findings: &mut Findings) {
-    let (at, (seen, chain)) = (held.position.revision, restored.seen);
+fn holds(restored: &Restored, summary: &BackupSummary, node: &Node, name: &str, findings: &mut Findings) {
+    let (at, (seen, chain)) = (summary.position.revision, restored.seen);
     findings.check(at >= seen, || format!("{name} ends at {at}"));
     findings.check(node.chain_at(seen) == Some(chain), || {
-        format!("{name}: what was acknowledged before it is no part of history")
+        format!("{name}: the revision acknowledged before it is not in history")
     });
     let unit = node.unit(at);
     let is_history = unit.is_some_and(|recorded| {
-        recorded.unit.position == held.position && recorded.chain == held.chain && recorded.digest == held.digest
+        recorded.unit.position == summary.position && recorded.chain == summary.chain && recorded.digest == summary.digest
     });
-    findings.check(is_history, || format!("{name} holds {held:?}, history {unit:?}"));
-    let (floor, whole) = (held.floor.0.max(1), held.revisions);
+    findings.check(is_history, || format!("{name} holds {summary:?}, history {unit:?}"));
+    let (floor, whole) = (summary.floor.0.max(1), summary.revisions);
     findings.check(floor + whole == at.0 + 1, || {
         format!("{name} has {whole} revisions from {floor} to {at}")
     });
     let goes_on =
-        held.from == held.position && held.to.revision == at.next() && held.to.timeline != held.position.timeline;
+        summary.from == summary.position && summary.to.revision == at.next() && summary.to.timeline != summary.position.timeline;
     findings.check(goes_on, || {
-        format!("{name} is restored from {} to {}", held.from, held.to)
+        format!("{name} is restored from {} to {}", summary.from, summary.to)
     });
 }

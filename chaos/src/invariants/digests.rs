@@ -1,5 +1,5 @@
-//! After heal all nodes hold the same: position, digest, chain, and the cluster's own chain; and agreed on the digest
-//! after every revision before.
+//! After all faults are healed, all nodes have the same position, digest, audit chain and cluster chain. They also
+//! agree on the digest after every earlier revision.
 
 use super::Findings;
 use crate::evidence::Evidence;

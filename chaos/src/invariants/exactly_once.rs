@@ -1,5 +1,5 @@
-//! Nothing is applied twice, and nothing is applied that was said not to be: each idempotency key takes effect at most
-//! once, never where its client was told that it did not, and each record's version counts exactly its changes.
+//! Each idempotency key takes effect at most once, and never if its client received a definite failure. Each record's
+//! version equals its number of changes.
 
 use std::collections::BTreeMap;
 
@@ -53,7 +53,7 @@ fn versions(node: &Node, findings: &mut Findings) {
             let Some(key) = change.key() else { continue };
             let known = records.get(&key);
             findings.check(known == change.before.as_ref(), || {
-                format!("{}: {key:?} was not as the change says", recorded.unit.position)
+                format!("{}: {key:?} does not match the change's previous value", recorded.unit.position)
             });
             let before = change.before.as_ref().map_or(0, |record| record.meta().version);
             match &change.after {

@@ -1,5 +1,5 @@
-//! History begins at one revision, the same on every node, however a node came by its state: from there on all of it is
-//! there, and below nothing is shown.
+//! History has the same floor on every node, however the node got its state. All revisions from the floor on are
+//! readable, and none below it.
 
 use statemachine::Revision;
 
@@ -23,7 +23,7 @@ pub(super) fn check(evidence: &Evidence) -> Findings {
             format!("n{}: history begins at {floor}, its first row is {first:?}", node.id)
         });
         findings.check(!node.shows_below_floor, || {
-            format!("n{} shows what is below {floor}", node.id)
+            format!("n{} returns revisions below {floor}", node.id)
         });
     }
     findings

@@ -1,8 +1,7 @@
-//! Operations take effect between their beginning and their end, in one order that all agree on.
+//! Operations are linearizable: each takes effect between its start and its end, in one total order.
 //!
-//! No search is needed: every answer names the revision at which it took effect, and history names what happened at
-//! each. It remains to check that the order of revisions keeps the order of real time, and that each answer is what
-//! its revision calls for.
+//! No search is needed, because every response names its revision, and history records each revision. The check
+//! verifies that revision order respects real time, and that each response matches its revision.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -29,11 +28,11 @@ pub(super) fn check(evidence: &Evidence) -> Findings {
                 let recorded = node.chain_at(*revision);
                 findings.check(
                     recorded.is_some() && chain.is_none_or(|chain| recorded == Some(chain)),
-                    || format!("what was read is no part of history: {}", operation.line()),
+                    || format!("the read revision is not in history: {}", operation.line()),
                 );
                 let was = peers.at(peer, *revision);
                 findings.check(was == seen.as_ref(), || {
-                    format!("there was {was:?}: {}", operation.line())
+                    format!("history has {was:?}: {}", operation.line())
                 });
             }
             (
@@ -55,7 +54,8 @@ pub(super) fn check(evidence: &Evidence) -> Findings {
     findings
 }
 
-/// What a revision has to be above (`strictly`), or at least, for an operation that began after others had ended.
+/// Checks real-time order: an operation's revision must not be below that of any operation that ended before it began.
+/// A write's must be strictly above.
 fn real_time(operations: &[Operation], node: &Node, findings: &mut Findings) {
     // The revision at which an operation took effect, and whether it made that revision itself.
     let effect = |operation: &Operation| match (&operation.call, &operation.outcome) {
@@ -69,7 +69,7 @@ fn real_time(operations: &[Operation], node: &Node, findings: &mut Findings) {
     let mut moments: Vec<(u64, &Operation)> = Vec::new();
     for operation in operations {
         moments.push((operation.invoked, operation));
-        // What nobody was told of binds nobody: it only has to come after its own beginning.
+        // An unacknowledged operation constrains no other. It only has to take effect after its own start.
         if let Some(completed) = operation.completed.filter(|_| operation.outcome.is_acknowledged()) {
             moments.push((completed, operation));
         }
@@ -85,7 +85,7 @@ fn real_time(operations: &[Operation], node: &Node, findings: &mut Findings) {
             findings.check(if strictly { revision > floor } else { revision >= floor }, || {
                 let before = set_by.map_or_else(String::new, Operation::line);
                 format!(
-                    "at {revision}: {}; though before it began this had ended: {before}",
+                    "at {revision}: {}; but this had ended before it began: {before}",
                     operation.line()
                 )
             });
@@ -96,7 +96,7 @@ fn real_time(operations: &[Operation], node: &Node, findings: &mut Findings) {
     }
 }
 
-/// Where an operation took effect whose client does not know.
+/// Returns the revision at which an unacknowledged operation took effect, if it did.
 fn hidden(operation: &Operation, node: &Node) -> Option<Revision> {
     let own = |recorded: &&Arc<Recorded>| {
         let unit = &recorded.unit;

@@ -1,6 +1,9 @@
-//! A cluster that can work does. While a majority of its voters is fit and connected, writes succeed; a node with new
-//! disks is rebuilt; no node but a removed one stops by itself; and once everything is mended, each client's last write is
-//! acknowledged. Deadlines follow the latency between the nodes.
+//! The cluster makes progress whenever it can. Deadlines scale with the latency between the nodes.
+//!
+//! - Writes succeed while a majority of the voters is healthy and connected.
+//! - A node with new disks is rebuilt.
+//! - Only removed nodes stop by themselves.
+//! - After all faults are healed, each client's last write is acknowledged.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -10,14 +13,16 @@ use crate::{
     history::{Call, Operation, Outcome},
 };
 
-/// The longest time without an acknowledged write while a majority is fit and connected: a leader without a majority steps
-/// down, another is elected, and clients find it. `latency_max`: the longest time that a message takes.
+/// Returns the maximum time without an acknowledged write while a majority is healthy and connected.
+///
+/// It allows for an isolated leader to step down, a new election, and clients finding the new leader. `latency_max` is
+/// the maximum message latency.
 #[must_use]
 pub fn write_within(latency_max: Duration) -> Duration {
     Duration::from_secs(7) + latency_max * 50
 }
 
-/// The longest time until a node with new disks votes again, once nothing else is wrong.
+/// Returns the maximum time until a node with new disks votes again, once no other fault is active.
 #[must_use]
 pub fn rebuilt_within(latency_max: Duration) -> Duration {
     Duration::from_secs(30) + latency_max * 100
@@ -33,7 +38,7 @@ pub(super) fn check(evidence: &Evidence) -> Findings {
     for silence in silences(evidence) {
         findings.check(silence.lasts <= within, || {
             format!(
-                "no write was acknowledged for {:?} from {:?} on, with a connected majority of fit voters",
+                "no write was acknowledged for {:?} from {:?} on, with a connected majority of healthy voters",
                 silence.lasts, silence.from
             )
         });
@@ -59,22 +64,22 @@ pub(super) fn check(evidence: &Evidence) -> Findings {
     }
     for operation in last.values() {
         findings.check(operation.outcome.is_acknowledged(), || {
-            format!("after all was mended: {}", operation.line())
+            format!("after all faults were healed: {}", operation.line())
         });
     }
     findings
 }
 
-/// A time without an acknowledged write.
+/// An interval without an acknowledged write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Silence {
-    /// How long it was.
+    /// Its duration.
     pub lasts: Duration,
-    /// Since when.
+    /// Its start.
     pub from: Duration,
 }
 
-/// The times between acknowledged writes, and before the first and after the last, of each time with a majority.
+/// Returns the gaps before, between and after acknowledged writes, within each interval that had a majority.
 pub fn silences(evidence: &Evidence) -> Vec<Silence> {
     let operations = &evidence.record.operations;
     let committed = |operation: &&Operation| {

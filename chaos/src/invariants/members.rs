@@ -1,5 +1,5 @@
-//! Who is a member, and who votes, is what the last acknowledged change made it, on every node. A node that was taken
-//! out leads no more, learns of it, and stops by itself.
+//! On every node, the members and voters match the last acknowledged change. A removed node never leads again, learns
+//! of its removal, and stops by itself.
 
 use super::Findings;
 use crate::evidence::Evidence;
@@ -10,7 +10,7 @@ pub(super) fn check(evidence: &Evidence) -> Findings {
     for node in &evidence.nodes {
         findings.check(node.voters == evidence.voters, || {
             format!(
-                "on n{} there vote {:?}, not {:?}",
+                "on n{} the voters are {:?}, not {:?}",
                 node.id, node.voters, evidence.voters
             )
         });
@@ -22,7 +22,7 @@ pub(super) fn check(evidence: &Evidence) -> Findings {
     for (gone, at) in &evidence.removed {
         findings.check(
             record.stopped.iter().any(|stopped| stopped.is_removal_of(*gone)),
-            || format!("n{gone} was removed and does not know"),
+            || format!("n{gone} was removed but did not stop"),
         );
         for led in &record.led {
             findings.check(led.node != *gone || led.at <= *at, || {

@@ -1,5 +1,5 @@
-//! A revision means the same to everybody, at any time: what any life of any node published about it, what any client
-//! was told, and what history says in the end; and each life publishes revisions in order, each once.
+//! A revision has one content everywhere and at all times: in publications by any node, in responses to clients, and in
+//! the final history. Each process publishes revisions in order, each once.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ pub(super) fn check(evidence: &Evidence) -> Findings {
     let mut findings = Findings::default();
     let mut known: BTreeMap<Revision, (Hash, String)> = BTreeMap::new();
     let mut last: BTreeMap<(NodeId, u64), Revision> = BTreeMap::new();
-    let mut told = |findings: &mut Findings, revision, chain, by: String| {
+    let mut observe = |findings: &mut Findings, revision, chain, by: String| {
         let (first, who) = known.entry(revision).or_insert_with(|| (chain, by.clone()));
         findings.check(*first == chain, || {
             format!("revision {revision} is {first} to {who}, and {chain} to {by}")
@@ -21,7 +21,7 @@ pub(super) fn check(evidence: &Evidence) -> Findings {
     for node in &evidence.nodes {
         for recorded in &node.units {
             let revision = recorded.unit.position.revision;
-            told(
+            observe(
                 &mut findings,
                 revision,
                 recorded.chain,
@@ -31,7 +31,7 @@ pub(super) fn check(evidence: &Evidence) -> Findings {
     }
     for published in &evidence.record.published {
         let (node, life, revision) = (published.node, published.life, published.revision);
-        told(
+        observe(
             &mut findings,
             revision,
             published.chain,
@@ -46,7 +46,7 @@ pub(super) fn check(evidence: &Evidence) -> Findings {
     for operation in &evidence.record.operations {
         match &operation.outcome {
             Outcome::Applied(revision, Some(chain)) | Outcome::Seen(revision, Some(chain), _) => {
-                told(&mut findings, *revision, *chain, operation.line());
+                observe(&mut findings, *revision, *chain, operation.line());
             }
             _ => {}
         }

@@ -1,4 +1,4 @@
-//! The changes in history suffice: fed to an empty state of another cluster, they rebuild this one, digest for digest.
+//! History is sufficient for replication: applied to another cluster's empty state, it reproduces every digest.
 
 use statemachine::{Answer, Entry, Replicated, State, apply};
 

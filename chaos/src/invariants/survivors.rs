@@ -1,4 +1,4 @@
-//! Any node's disks, at any moment, are enough to go on alone: recovered as the last copy, the node starts.
+//! Any node's disks, at any moment, can be recovered as a single-node cluster that starts.
 
 use super::Findings;
 use crate::evidence::Evidence;

@@ -1,4 +1,4 @@
-//! Each invariant holds of a good story, and finds what is wrong with one that was tampered with.
+//! Each invariant holds for a valid history, and detects a tampered one.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,21 +11,21 @@ use statemachine::{
 use super::{ALL, Findings, write_within};
 use crate::{
     evidence::{Evidence, Node, Rebuilt},
-    history::{Call, Led, Operation, Outcome, Published, Stopped},
-    majority::Spell,
+    history::{Call, LeaderChange, Operation, Outcome, Published, Stopped},
+    majority::Interval,
     port::PeerSeen,
-    restored::{Held, Restored},
+    restored::{BackupSummary, Restored},
     single::Survivor,
     workload::VALUE,
 };
 
-struct Story {
+struct HistoryBuilder {
     state: State,
     units: Vec<Arc<Recorded>>,
     operations: Vec<Operation>,
 }
 
-impl Story {
+impl HistoryBuilder {
     fn commit(&mut self, key: &str, command: impl Into<Command>) -> Arc<Recorded> {
         let origin = Origin {
             actor: "c1".to_owned(),
@@ -118,7 +118,7 @@ impl Story {
             revision: position.revision.next(),
             timeline: TimelineId(9),
         };
-        let held = Held {
+        let held = BackupSummary {
             position,
             chain,
             digest,
@@ -136,7 +136,7 @@ impl Story {
                 seen: (position.revision, chain),
                 outcome: Ok(held),
             }],
-            majorities: vec![Spell {
+            majorities: vec![Interval {
                 from: Duration::ZERO,
                 to: Duration::from_secs(5),
             }],
@@ -160,8 +160,8 @@ impl Story {
     }
 }
 
-fn led(seconds: u64, node: u64) -> Led {
-    Led {
+fn led(seconds: u64, node: u64) -> LeaderChange {
+    LeaderChange {
         at: Duration::from_secs(seconds),
         term: seconds,
         node: NodeId(node),
@@ -177,13 +177,13 @@ fn stopped(node: u64, removed: bool) -> Stopped {
 }
 
 fn good() -> Evidence {
-    let mut story = Story {
+    let mut builder = HistoryBuilder {
         state: State::default(),
         units: Vec::new(),
         operations: Vec::new(),
     };
     let cluster = ClusterId::new("c").unwrap();
-    story.commit(
+    builder.commit(
         "init",
         InitMesh {
             mesh: MeshId::new("m").unwrap(),
@@ -203,7 +203,7 @@ fn good() -> Evidence {
         metadata: Attributes::new(),
         weight: 1,
     };
-    story.commit(
+    builder.commit(
         "register",
         RegisterPeer {
             id: PeerId::new("r0").unwrap(),
@@ -211,10 +211,10 @@ fn good() -> Evidence {
         },
     );
     for round in 0..5 {
-        story.write(&format!("w{round}"));
-        story.read(&format!("r{round}"));
+        builder.write(&format!("w{round}"));
+        builder.read(&format!("r{round}"));
     }
-    story.evidence()
+    builder.evidence()
 }
 
 fn findings(evidence: &Evidence, name: &str) -> Findings {
@@ -232,7 +232,7 @@ fn assert_found(evidence: &Evidence, name: &str) {
 }
 
 #[test]
-fn a_good_story_violates_nothing_and_every_invariant_checks_something() {
+fn valid_history_violates_nothing_and_every_invariant_checks_something() {
     let evidence = good();
     for (name, check) in ALL {
         let found = check(&evidence);
@@ -281,7 +281,7 @@ fn a_key_that_took_effect_twice_is_found() {
 }
 
 #[test]
-fn a_write_that_was_said_to_have_failed_is_found() {
+fn applied_write_reported_as_failed_is_found() {
     let mut evidence = good();
     evidence.record.operations[0].outcome = Outcome::Failed("no".to_owned());
     assert_found(&evidence, "exactly-once");
@@ -297,14 +297,14 @@ fn two_leaders_of_one_term_are_found() {
 #[test]
 fn a_stale_read_is_found() {
     let mut evidence = good();
-    // The second read answers what the first did, though a write was acknowledged in between.
+    // The second read returns the first read's result, although a write was acknowledged in between.
     let stale = evidence.record.operations[1].outcome.clone();
     evidence.record.operations[3].outcome = stale;
     assert_found(&evidence, "linearizable");
 }
 
 #[test]
-fn a_read_of_what_never_was_is_found() {
+fn read_of_unwritten_value_is_found() {
     let mut evidence = good();
     if let Outcome::Seen(_, _, Some(peer)) = &mut evidence.record.operations[3].outcome {
         peer.value = Some("never".to_owned());
@@ -344,10 +344,10 @@ fn a_connected_majority_without_writes_is_found() {
     evidence.latency_max = Duration::from_millis(100);
     assert_eq!(findings(&evidence, "liveness").violations, Vec::<String>::new());
     evidence.latency_max = Duration::ZERO;
-    // Shorter times do not add up: in between there was no majority.
+    // Short gaps do not add up if there was no majority between them.
     let half = within / 2 + Duration::from_millis(100);
     evidence.majorities = (1..4)
-        .map(|at| Spell {
+        .map(|at| Interval {
             from: half * at,
             to: half * at + half,
         })
@@ -370,7 +370,7 @@ fn a_last_copy_that_does_not_start_is_found() {
 }
 
 #[test]
-fn a_revision_that_meant_something_else_once_is_found() {
+fn revision_with_two_contents_is_found() {
     let mut evidence = good();
     let published = Published {
         node: NodeId(2),
@@ -383,7 +383,7 @@ fn a_revision_that_meant_something_else_once_is_found() {
 }
 
 #[test]
-fn changes_that_do_not_add_up_are_found() {
+fn history_that_does_not_reproduce_the_digest_is_found() {
     let mut evidence = good();
     evidence.nodes.truncate(1);
     evidence.nodes[0].units.remove(3);
@@ -391,7 +391,7 @@ fn changes_that_do_not_add_up_are_found() {
 }
 
 #[test]
-fn history_that_begins_elsewhere_or_shows_more_is_found() {
+fn uneven_floor_or_rows_below_floor_are_found() {
     let mut evidence = good();
     evidence.nodes[1].floor = Revision(2);
     evidence.nodes[1].first_row = Some(Revision(2));
@@ -405,7 +405,7 @@ fn history_that_begins_elsewhere_or_shows_more_is_found() {
 }
 
 #[test]
-fn a_member_too_many_and_a_removed_node_that_goes_on_are_found() {
+fn extra_member_and_running_removed_node_are_found() {
     let mut evidence = good();
     evidence.nodes[1].voters.insert(NodeId(4));
     assert_found(&evidence, "members");
@@ -421,8 +421,8 @@ fn a_member_too_many_and_a_removed_node_that_goes_on_are_found() {
 }
 
 #[test]
-fn a_backup_that_is_short_or_other_or_damaged_is_found() {
-    let spoil = |change: fn(&mut Held)| {
+fn incomplete_divergent_or_damaged_backup_is_found() {
+    let spoil = |change: fn(&mut BackupSummary)| {
         let mut evidence = good();
         change(evidence.backups[0].outcome.as_mut().unwrap());
         assert_found(&evidence, "backups");
@@ -432,7 +432,7 @@ fn a_backup_that_is_short_or_other_or_damaged_is_found() {
     spoil(|held| held.revisions -= 1);
     spoil(|held| held.to.revision = held.position.revision);
     spoil(|held| held.to.timeline = held.position.timeline);
-    // What was acknowledged before it began is not in it.
+    // The backup lacks a write that was acknowledged before it began.
     let mut evidence = good();
     let before = evidence.nodes[0].units[5].clone();
     let held = evidence.backups[0].outcome.as_mut().unwrap();

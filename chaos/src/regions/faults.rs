@@ -15,7 +15,7 @@ use super::{
     operator::Promotion,
     process::Pause,
     step::Step,
-    world::{PATIENCE, World},
+    world::{PHASE_TIMEOUT, World},
 };
 
 /// Longer than a lease and the promises behind it.
@@ -309,7 +309,7 @@ impl World {
         }
         self.pass_up_to(14)?;
         self.heal()?;
-        self.until(PATIENCE, "the promotion to end", |_| call.is_finished())
+        self.until(PHASE_TIMEOUT, "the promotion to end", |_| call.is_finished())
             .map(|()| fired)
     }
 }

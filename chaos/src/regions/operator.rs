@@ -12,7 +12,7 @@ use super::{
     Result, ensure,
     layout::{Host, Region},
     workload::writer_in,
-    world::{PATIENCE, World},
+    world::{PHASE_TIMEOUT, World},
 };
 use crate::clock;
 
@@ -138,7 +138,7 @@ impl World {
             dry_run: true,
             ..promote_request(to, Promotion::Planned)
         };
-        let end = clock::now() + PATIENCE;
+        let end = clock::now() + PHASE_TIMEOUT;
         while let Err(error) = self.call::<methods::PromoteCluster>(to, request.clone())? {
             ensure(clock::now() < end, &format!("preflight keeps failing: {error}"))?;
             self.pass(RETRY_PAUSE)?;
@@ -150,7 +150,7 @@ impl World {
     pub fn settle(&mut self) -> Result {
         self.heal()?;
         let start = clock::now();
-        self.until(PATIENCE, "one cluster to serve and all others to follow", |world| {
+        self.until(PHASE_TIMEOUT, "one cluster to serve and all others to follow", |world| {
             world.is_settled(start)
         })?;
         for writer in self.layout.regions().into_iter().map(writer_in) {

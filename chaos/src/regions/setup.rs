@@ -10,7 +10,7 @@ use super::{
     Result,
     layout::{Host, Region, Region::East},
     workload::{NAMESPACE, PROBE_PEER, SHARDS, peer_in, writer_in},
-    world::{PATIENCE, World},
+    world::{PHASE_TIMEOUT, World},
 };
 use crate::{
     fleet::{load::Traffic, peer::Simulated},
@@ -24,7 +24,7 @@ impl World {
     pub fn set_up(&mut self) -> Result {
         self.power_on(&self.layout.nodes(East))?;
         self.power_on(&[Host::Witness])?;
-        self.until(PATIENCE, "the mesh to begin", |world| {
+        self.until(PHASE_TIMEOUT, "the mesh to begin", |world| {
             world
                 .observer
                 .state(East)
@@ -89,7 +89,7 @@ impl World {
                 tokio::time::sleep(WATCHMAN_PERIOD).await;
             }
         });
-        self.until(PATIENCE, "all peers to be alive", |world| {
+        self.until(PHASE_TIMEOUT, "all peers to be alive", |world| {
             let state = world.observer.state(East);
             state.is_some_and(|state| state.mesh.peers_after(None).all(|peer| peer.health == Health::Alive))
         })?;
@@ -132,7 +132,7 @@ impl World {
     }
 
     pub fn until_served(&mut self) -> Result {
-        self.until(PATIENCE, "every shard to be served", |world| {
+        self.until(PHASE_TIMEOUT, "every shard to be served", |world| {
             world.workload.watchman.seen().served == SHARDS
         })
     }

@@ -9,7 +9,7 @@ use super::{
     Result,
     layout::Region,
     operator::{Call, Promotion},
-    world::{PATIENCE, World},
+    world::{PHASE_TIMEOUT, World},
 };
 
 /// A persisted step. "Source" is the cluster that was active, and "target" the one that takes over.
@@ -101,7 +101,7 @@ impl World {
                 .find_map(|machine| machine.witness_file.0.lock().clone())
         };
         let (vote_before, file_before) = (vote(self), witness_file(self));
-        self.until(PATIENCE, &format!("the step {}", step.name()), |world| match step {
+        self.until(PHASE_TIMEOUT, &format!("the step {}", step.name()), |world| match step {
             Step::Begun => world.failover_step(source).is_some(),
             Step::Frozen => world.is_frozen(source),
             Step::FreezeReplicated => world.is_frozen(target),

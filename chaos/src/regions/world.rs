@@ -22,7 +22,7 @@ use crate::{clock, history::History, schedule::rng, sdk};
 /// The simulated time of one step. Data that is sent in a step arrives in the next at the earliest.
 const TICK: Duration = Duration::from_millis(5);
 /// The limit of a wait that has no limit of its own.
-pub(super) const PATIENCE: Duration = Duration::from_secs(60);
+pub(super) const PHASE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The largest error of a clock's rate that fencing has to tolerate.
 const DRIFT_PPM: i32 = 10_000;
 
@@ -112,7 +112,7 @@ impl World {
 
     /// Lets time pass until a client's task has ended.
     pub fn join<T>(&mut self, task: JoinHandle<T>) -> Result<T> {
-        self.until(PATIENCE, "a call to end", |_| task.is_finished())?;
+        self.until(PHASE_TIMEOUT, "a call to end", |_| task.is_finished())?;
         Ok(task.now_or_never().ok_or("a finished task has no result")??)
     }
 

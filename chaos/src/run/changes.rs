@@ -1,24 +1,23 @@
-//! What operators do while things go wrong: a node joins, votes, another goes, leadership moves, history is compacted,
-//! backups are made.
+//! Operator changes during faults: joins, promotions, removals, leadership transfers, compactions and backups.
 
 use std::{error::Error, time::Duration};
 
 use rand::Rng;
 use statemachine::NodeId;
 
-use super::{PATIENCE, World, faults::Effect};
+use super::{PHASE_TIMEOUT, World, faults::Effect};
 use crate::{
     orders::{self, Done, Order},
     schedule::{Amid, Change, Target},
 };
 
-/// Between two attempts.
+/// Delay between attempts.
 const AGAIN_AFTER: Duration = Duration::from_millis(200);
-/// A fault amid a change begins at most this long after the change.
+/// Maximum delay from the start of a change to its concurrent fault.
 const AMID_WITHIN_MS: u64 = 80;
 
 impl World {
-    /// One change, given again until it is through. Fired only if it is, and the fault amid it as well.
+    /// Retries one change until it succeeds. It counts as fired only if it succeeds and its concurrent fault fires too.
     pub(super) fn change(&mut self, change: Change, amid: Option<Amid>, lasts: Duration) -> Effect {
         let newcomer = self.topology.newcomer();
         let steps = match change {
@@ -48,12 +47,12 @@ impl World {
         let (mut amid, mut felt) = (amid.map(|amid| (amid, lasts)), None);
         let (mut last, mut given) = (None, 0);
         for (number, order) in steps.iter().enumerate() {
-            // Whatever comes amid a change comes amid its last step.
+            // The concurrent fault hits the last step of the change.
             let mut amid = if number + 1 == steps.len() { amid.take() } else { None };
-            let (done, times) = self.insist(*order, subject, &mut amid, &mut felt)?;
+            let (done, times) = self.retry_order(*order, subject, &mut amid, &mut felt)?;
             given += times;
             let Some(done) = done else {
-                return Ok((false, format!("{order:?} did not get through in {times} attempts")));
+                return Ok((false, format!("{order:?} did not succeed in {times} attempts")));
             };
             last = Some(done);
         }
@@ -63,11 +62,11 @@ impl World {
         match (change, last) {
             (Change::Remove(node), _) => {
                 self.removed.push((node, self.sim.elapsed()));
-                let gone = self.until(PATIENCE, |world| world.history.is_removed(node))?;
+                let gone = self.until(PHASE_TIMEOUT, |world| world.history.is_removed(node))?;
                 effect.push_str(if gone {
-                    ", and it is gone"
+                    ", and it stopped"
                 } else {
-                    ", and it does not know"
+                    ", and it did not stop"
                 });
             }
             (Change::Compact, Some(Done::Floor(floor))) => effect = format!("history begins at {floor}"),
@@ -84,20 +83,20 @@ impl World {
         Ok((hit, effect))
     }
 
-    /// Gives an order until it is carried out, and has a fault begin amid the first time.
-    fn insist(
+    /// Repeats an order until it succeeds. Injects the concurrent fault during the first attempt.
+    fn retry_order(
         &mut self,
         order: Order,
         subject: Option<NodeId>,
         amid: &mut Option<(Amid, Duration)>,
         felt: &mut Option<(bool, String)>,
     ) -> Result<(Option<Done>, u32), Box<dyn Error>> {
-        let (end, mut times) = (self.sim.elapsed() + PATIENCE, 0);
+        let (end, mut times) = (self.sim.elapsed() + PHASE_TIMEOUT, 0);
         while self.sim.elapsed() < end {
             let asked = match order {
                 Order::Join | Order::Backup => subject,
                 Order::Invite(_) | Order::Promote(_) | Order::Remove(_) | Order::Transfer | Order::Compact => {
-                    self.until(PATIENCE, |world| world.leader().is_some())?;
+                    self.until(PHASE_TIMEOUT, |world| world.leader().is_some())?;
                     self.leader()
                 }
             };
@@ -122,7 +121,7 @@ impl World {
         Ok((None, times))
     }
 
-    /// A fault amid a change, until it is mended.
+    /// Injects a fault during a change, and heals it.
     pub(super) fn amid(&mut self, amid: Amid, subject: Option<NodeId>, lasts: Duration) -> Effect {
         let hit = match amid {
             Amid::KillLeader | Amid::CutLeader | Amid::ShortLeader => self.resolve(Target::Leader)?,

@@ -6,17 +6,17 @@ use raft::engine::memory::{Lost, Tail};
 use rand::{Rng, rngs::StdRng, seq::SliceRandom};
 use statemachine::NodeId;
 
-use super::{PATIENCE, World};
+use super::{PHASE_TIMEOUT, World};
 use crate::{
     network::{Direction, host},
     node::Machine,
-    schedule::Way,
+    schedule::CutDirection,
 };
 
-/// How much longer than planned a fault lasts that has cost nothing yet.
+/// Maximum extension of a fault that has had no effect yet.
 const FELT_WITHIN: Duration = Duration::from_secs(2);
 
-/// True if a fault fired, and its effect for people.
+/// The result of a fault: true if it fired, and a description of its effect.
 pub(super) type Effect = Result<(bool, String), Box<dyn Error>>;
 
 impl World {
@@ -43,11 +43,11 @@ impl World {
         ))
     }
 
-    /// Cuts the power of some machines at once. Fired only if something that was not synced is really gone.
+    /// Cuts the power of several machines at once. It counts as fired only if unsynced writes were lost.
     pub(super) fn power_loss(&mut self, nodes: Vec<NodeId>, lasts: Duration) -> Effect {
         let machines: Vec<_> = nodes.iter().filter_map(|node| self.machine(*node)).collect();
         let at_stake = |machine: &Arc<Machine>| machine.state.unsynced() > 0 && machine.log.unsynced() > 0;
-        self.until(PATIENCE, |_| machines.iter().any(at_stake))?;
+        self.until(PHASE_TIMEOUT, |_| machines.iter().any(at_stake))?;
         let running = machines.iter().filter(|machine| self.stop(machine)).count();
         let pages_before = self.pages_lost;
         let lost: u64 = machines.iter().map(|machine| self.lose_unsynced(machine)).sum();
@@ -92,20 +92,21 @@ impl World {
     }
 
     /// Cuts a node off from the others in one direction.
-    pub(super) fn partition_one_way(&mut self, node: NodeId, way: Way, lasts: Duration) -> Effect {
+    pub(super) fn partition_one_way(&mut self, node: NodeId, way: CutDirection, lasts: Duration) -> Effect {
         let others = self.topology.nodes().filter(|other| *other != node);
         let link = |other| match way {
-            Way::Out => (node, other),
-            Way::In => (other, node),
+            CutDirection::Out => (node, other),
+            CutDirection::In => (other, node),
         };
         let links: Vec<_> = others.map(link).collect();
         self.cut(&links, lasts)
     }
 
-    /// Leaves a majority of the voters connected, and the others mostly with a link to one node of it. Other links are
-    /// cut, in one direction or both. The leader is mostly outside of the majority.
+    /// Cuts links at random, in one direction or both, but leaves a majority of the voters connected.
+    ///
+    /// The other nodes usually keep a link to one node of that majority. The leader is usually outside it.
     pub(super) fn partition_partly(&mut self, lasts: Duration) -> Effect {
-        self.until(PATIENCE, |world| world.leader().is_some())?;
+        self.until(PHASE_TIMEOUT, |world| world.leader().is_some())?;
         let mut nodes: Vec<_> = self.voters.iter().copied().collect();
         nodes.shuffle(&mut self.rng);
         if self.rng.random_ratio(3, 4) {
@@ -123,15 +124,15 @@ impl World {
             }
         }
         let (fired, effect) = self.cut(&links, lasts)?;
-        let told: Vec<_> = links.iter().map(|(from, to)| format!("n{from} to n{to}")).collect();
-        Ok((fired, format!("{effect}, from {}", told.join(", "))))
+        let names: Vec<_> = links.iter().map(|(from, to)| format!("n{from} to n{to}")).collect();
+        Ok((fired, format!("{effect}, from {}", names.join(", "))))
     }
 
     /// Cuts links, each in one direction.
     fn cut(&mut self, links: &[Direction], lasts: Duration) -> Effect {
         self.sever(links);
         self.pass(lasts)?;
-        // If nothing was sent into them meanwhile, the cut was not felt yet.
+        // The cut has no effect until a node has sent something over it.
         self.until(FELT_WITHIN, |world| world.links.lost() > 0)?;
         let lost = self.heal(links);
         Ok((lost > 0, format!("{lost} sends were lost")))
@@ -154,7 +155,7 @@ impl World {
         lost
     }
 
-    /// A node's disk runs short of space, and has plenty again.
+    /// Makes a node's disk nearly full for a while.
     pub(super) fn short(&mut self, node: NodeId, lasts: Duration) -> Effect {
         let Some(machine) = self.machine(node) else {
             return Ok((false, "no such node".to_owned()));
@@ -172,9 +173,10 @@ impl World {
     }
 }
 
-/// Takes what a power cut takes of the unsynced end of a log: any of its pages, whatever becomes of their neighbours, and
-/// at times the end of the file. Returns how many pages are lost. `is_first`: none was lost in this story before, so one has
-/// to be.
+/// Tears the unsynced tail of a log as a power cut would. Returns the number of lost pages.
+///
+/// Each page may be lost independently, and sometimes the file is truncated. If `is_first`, the run has lost no page
+/// yet, so at least one is lost.
 fn tear(tail: &mut Tail<'_>, is_first: bool, rng: &mut StdRng) -> u64 {
     let mut lost = 0;
     for page in 0..tail.pages() {

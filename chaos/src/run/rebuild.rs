@@ -1,5 +1,6 @@
-//! A node whose disks are replaced by empty ones: the others rebuild it by snapshot, over a link so slow that the log grows
-//! by more than it keeps meanwhile.
+//! Replaces a node's disks with empty ones, so that the others rebuild it from a snapshot.
+//!
+//! The link is so slow that the log grows past its retention during the transfer.
 
 use std::time::Duration;
 
@@ -7,7 +8,7 @@ use raft::Status;
 use rand::Rng;
 use statemachine::NodeId;
 
-use super::{PATIENCE, World, faults::Effect};
+use super::{PHASE_TIMEOUT, World, faults::Effect};
 use crate::{
     evidence::Rebuilt,
     invariants::rebuilt_within,
@@ -16,25 +17,25 @@ use crate::{
     schedule::Amid,
 };
 
-/// By how many entries the log grows while a snapshot is sent: more than it keeps otherwise.
+/// Number of entries by which the log must grow during a transfer. It exceeds the normal retention.
 const OUTGROWN: u64 = 2 * LOG_ENTRIES;
-/// Bytes of a snapshot that the link to the node carries in a second, until the log has grown enough.
+/// Bandwidth for snapshots to the node, until the log has grown enough.
 const BYTES_PER_S: u64 = 6 << 10;
-/// A fault amid it begins at most this long after the snapshot was begun.
+/// Maximum delay from the start of the snapshot to the concurrent fault.
 const AMID_WITHIN_MS: u64 = 500;
 
-/// Until when snapshots to the node are held up.
+/// The condition that ends the throttling of snapshots.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Until {
-    /// Until the log has outgrown them.
+    /// The log has outgrown the snapshot.
     Outgrown,
-    /// Until the fault amid the rebuild is over.
+    /// The concurrent fault is over.
     Mended,
-    /// They are not held up any more.
+    /// Throttling has ended.
     Free,
 }
 
-/// A snapshot that is on its way to the node.
+/// A snapshot transfer in progress.
 #[derive(Clone, Copy)]
 struct Transfer {
     sender: NodeId,
@@ -49,7 +50,7 @@ pub(super) struct Transfers {
     node: NodeId,
     until: Until,
     under_way: Option<Transfer>,
-    /// How many the log has outgrown.
+    /// Number of snapshots that the log has outgrown.
     outgrown: u32,
 }
 
@@ -61,17 +62,17 @@ impl World {
         };
         self.stop(&machine);
         machine.replace_disks();
-        self.until(PATIENCE, |world| world.leader().is_some())?;
+        self.until(PHASE_TIMEOUT, |world| world.leader().is_some())?;
         self.transfers = Some(Transfers {
             node,
-            // Too few nodes are there for the log to grow while others are down.
+            // The log cannot grow while other nodes are down, because there is no quorum.
             until: if others_down { Until::Mended } else { Until::Outgrown },
             under_way: None,
             outgrown: 0,
         });
         self.tend_transfers();
         self.sim.bounce(host(node));
-        let begun = self.until(PATIENCE, |world| {
+        let begun = self.until(PHASE_TIMEOUT, |world| {
             world
                 .transfers
                 .as_ref()
@@ -118,7 +119,7 @@ impl World {
         Ok((begun && hit && slow, effect))
     }
 
-    /// Holds up the snapshots that are sent to the node.
+    /// Throttles the snapshots that are sent to the node.
     pub(super) fn tend_transfers(&mut self) {
         let leader = self.leader().and_then(|leader| self.machine(leader));
         let Some(transfers) = &mut self.transfers else { return };
@@ -127,20 +128,20 @@ impl World {
             let mut members = status.members.iter();
             members.find(|member| member.node == transfers.node)
         });
-        // Without a size none is sent yet.
+        // A transfer without a size has not started yet.
         let sent = member
             .and_then(|member| member.rebuild)
             .filter(|rebuild| rebuild.total_bytes > 0);
         let is_slow = match (&status, sent) {
             (Some(status), Some(rebuild)) if !rebuild.installed => transfers.note(status, rebuild.sent_bytes),
-            // Log entries for the node are not held up.
+            // Log entries for the node are not throttled.
             (_, Some(_)) => false,
             (_, None) => transfers.until != Until::Free,
         };
         self.links.set_thin(transfers.node, is_slow.then_some(BYTES_PER_S));
     }
 
-    /// Ends the processes of voters that neither lead nor are this one: as many as leave a majority together with it.
+    /// Kills voters other than the leader and `node`, leaving exactly a majority that includes `node`.
     fn stop_others(&mut self, node: NodeId) -> Vec<NodeId> {
         let leader = self.leader();
         let spare = self.voters.len() - (self.voters.len() / 2 + 1);
@@ -160,7 +161,7 @@ impl World {
 }
 
 impl Transfers {
-    /// Notes how far the transfer under way is. Returns whether it is still to be held up.
+    /// Records the progress of the current transfer. Returns true if it must stay throttled.
     fn note(&mut self, sender: &Status, sent_bytes: u64) -> bool {
         let last = sender.last_log_index.unwrap_or(0);
         let before = self
@@ -183,7 +184,8 @@ impl Transfers {
     }
 }
 
-/// Returns true if a node votes, and has all but the last few entries: more than a snapshot brings that the log has outgrown.
+/// Returns true if a node votes and lacks only the last few entries. An outgrown snapshot alone does not get it that
+/// far.
 fn follows(machine: &Machine, last: u64) -> bool {
     let handle = machine.handle.lock().clone();
     handle.is_some_and(|handle| {

@@ -1,4 +1,4 @@
-//! The simulated world: time, machines, links, and what is noted while time passes.
+//! The simulated world: time, machines, links, and the observations made at each step.
 
 use std::{collections::BTreeSet, error::Error, sync::Arc, sync::atomic::Ordering, time::Duration};
 
@@ -6,7 +6,7 @@ use rand::{Rng, rngs::StdRng};
 use statemachine::NodeId;
 use turmoil::Sim;
 
-use super::{Options, PATIENCE, rebuild::Transfers};
+use super::{Options, PHASE_TIMEOUT, rebuild::Transfers};
 use crate::{
     clock,
     evidence::Rebuilt,
@@ -14,7 +14,7 @@ use crate::{
     majority,
     network::{Links, host},
     node::Machine,
-    orders::Taken,
+    orders::TakenBackup,
     plant::Plant,
     schedule::{Target, rng},
     single::{self, Survivor},
@@ -22,13 +22,13 @@ use crate::{
     workload::{CLIENTS, Client, Signals},
 };
 
-/// How often the disks' speed changes.
+/// Interval at which the disks' latency changes.
 const DISKS_CHANGE: Duration = Duration::from_millis(400);
-/// How often it is looked if a majority is there.
+/// Interval between checks for a majority.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// Round trips between near nodes are not longer.
+/// Maximum round trip between near nodes.
 const FAR_ROUND_TRIP: Duration = Duration::from_millis(40);
-/// A node that has applied so many entries at once has taken in a snapshot.
+/// A node whose applied index jumps by this much has installed a snapshot.
 const LEAP: u64 = 100;
 
 /// The machines of a world.
@@ -42,7 +42,7 @@ pub(super) struct Layout {
     pub(super) tick: Duration,
 }
 
-/// The simulation as it runs: machines, links, clients, and what was noted of them.
+/// A running simulation: machines, links, clients and their history.
 pub(super) struct World {
     pub(super) sim: Sim<'static>,
     pub(super) topology: Topology,
@@ -53,21 +53,21 @@ pub(super) struct World {
     pub(super) rng: StdRng,
     pub(super) clients_ended: bool,
     pub(super) disks_change: Duration,
-    /// The voters, as far as changes of them were acknowledged.
+    /// The voters after the last acknowledged change.
     pub(super) voters: BTreeSet<NodeId>,
-    /// The next voters, while a change of them is under way.
+    /// The new voters, while a membership change is in progress.
     pub(super) voters_next: Option<BTreeSet<NodeId>>,
     pub(super) removed: Vec<(NodeId, Duration)>,
-    pub(super) backups: Vec<Taken>,
+    pub(super) backups: Vec<TakenBackup>,
     pub(super) rebuilt: Vec<Rebuilt>,
     /// Set while a node is rebuilt.
     pub(super) transfers: Option<Transfers>,
     pub(super) majority: majority::Watch,
     pub(super) look_next: Duration,
-    /// Of each machine: syncs of its state store, and the last entry applied then.
+    /// Per machine: the number of state store syncs, and the applied index at the last one.
     pub(super) flushed: Vec<(u64, u64)>,
     pub(super) survivors: Vec<Survivor>,
-    /// Pages of logs that power cuts took.
+    /// Number of log pages lost in power cuts.
     pub(super) pages_lost: u64,
     plant: Option<Plant>,
 }
@@ -168,8 +168,8 @@ impl World {
         Ok(())
     }
 
-    /// Returns true if a majority of the voters could serve: they run, have all that they once had, have space, and reach each
-    /// other.
+    /// Returns true if a majority of the voters could serve: they are running, not recovering, not short of space, and
+    /// connected.
     fn has_majority(&self) -> bool {
         let fit = |machine: &&Arc<Machine>| {
             let handle = machine.handle.lock().clone();
@@ -196,7 +196,8 @@ impl World {
         measured.map(|time| u64::from(time > FAR_ROUND_TRIP)).sum()
     }
 
-    /// Right after a node has taken in a snapshot, its log and state are furthest apart: would its disks do alone?
+    /// Tests single-node recovery on a copy of each node that has just installed a snapshot. Its log and state are
+    /// furthest apart then.
     fn recover_copies(&mut self) {
         for (machine, (syncs, applied)) in self.machines.iter().zip(&mut self.flushed) {
             let now = machine.state.syncs();
@@ -216,8 +217,8 @@ impl World {
         }
     }
 
-    /// Most disks sync within a few milliseconds, now and then one takes long: what others have synced, and so what is
-    /// acknowledged, is then often not yet on this one.
+    /// Gives most disks a sync latency of a few milliseconds, and some a long one. A slow disk then often lacks writes
+    /// that the others have acknowledged.
     fn change_disks(&mut self) {
         for machine in &self.machines {
             let slow = self.rng.random_ratio(1, 6);
@@ -230,7 +231,7 @@ impl World {
         }
     }
 
-    /// Lets time pass.
+    /// Advances simulated time.
     pub(super) fn pass(&mut self, time: Duration) -> Result<(), Box<dyn Error>> {
         let end = self.sim.elapsed() + time;
         while self.sim.elapsed() < end {
@@ -239,7 +240,7 @@ impl World {
         Ok(())
     }
 
-    /// Lets time pass until something is so, or too much of it has passed; answers which.
+    /// Advances time until `holds` is true or `limit` has passed. Returns true in the first case.
     pub(super) fn until(&mut self, limit: Duration, holds: impl Fn(&Self) -> bool) -> Result<bool, Box<dyn Error>> {
         let end = self.sim.elapsed() + limit;
         while self.sim.elapsed() < end {
@@ -255,7 +256,7 @@ impl World {
         self.history.line(self.sim.elapsed(), text);
     }
 
-    /// The node that leads in the highest term, as far as any node knows.
+    /// Returns the node that considers itself leader in the highest term.
     pub(super) fn leader(&self) -> Option<NodeId> {
         let leads = |machine: &Arc<Machine>| {
             let status = machine.handle.lock().as_ref()?.status();
@@ -268,20 +269,20 @@ impl World {
         match target {
             Target::Node(node) => Ok(Some(self.present(node))),
             Target::Leader => {
-                self.until(PATIENCE, |world| world.leader().is_some())?;
+                self.until(PHASE_TIMEOUT, |world| world.leader().is_some())?;
                 Ok(self.leader())
             }
         }
     }
 
-    /// The nodes that run: all that were not removed.
+    /// Returns all nodes that were not removed.
     pub(super) fn members(&self) -> Vec<NodeId> {
         let all = self.machines.iter().map(|machine| machine.id);
         all.filter(|node| self.removed.iter().all(|(gone, _)| gone != node))
             .collect()
     }
 
-    /// A node, or the one that took its place.
+    /// Returns `node`, or its replacement if it was removed.
     pub(super) fn present(&self, node: NodeId) -> NodeId {
         if self.members().contains(&node) {
             node

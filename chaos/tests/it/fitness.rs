@@ -1,5 +1,4 @@
-//! Nodes that are not well: a clock that jumps, a state that differs, a disk that fills. What runs is what ships, in
-//! simulated time.
+//! Unhealthy nodes: a clock jump, a diverged state, and a full disk. Production code runs in simulated time.
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
@@ -26,21 +25,21 @@ use turmoil::Sim;
 
 const NODES: u64 = Topology::SMALL.voters;
 const YEAR_MS: i64 = 365 * 86_400_000;
-/// For whatever has to come about.
+/// Timeout for every wait.
 const SOON: Duration = Duration::from_secs(60);
 
-/// What the client saw last.
+/// The client's latest observations.
 #[derive(Default)]
-struct Saw {
-    /// Of the last write.
+struct Observed {
+    /// The outcome of the last write.
     write: String,
     /// Writes that took effect.
     written: u64,
-    /// Of the last read of each node by itself.
+    /// The outcome of the last local read from each node.
     reads: BTreeMap<NodeId, String>,
-    /// A write to be repeated under this key.
+    /// An idempotency key under which to repeat a write.
     repeat: Option<String>,
-    /// What came of repeating it.
+    /// The outcome of the repeated write.
     repeated: Option<Outcome>,
 }
 
@@ -50,11 +49,11 @@ struct World {
     links: Arc<Links>,
     history: History,
     seed: u64,
-    saw: Arc<Mutex<Saw>>,
+    observed: Arc<Mutex<Observed>>,
 }
 
 impl World {
-    /// Three nodes, and a client that writes and reads without end.
+    /// Starts three nodes, and a client that writes and reads continuously.
     fn new(seed: u64) -> Self {
         let sim = turmoil::Builder::new()
             .rng_seed(seed)
@@ -71,7 +70,7 @@ impl World {
             links: Arc::default(),
             history: History::default(),
             seed,
-            saw: Arc::default(),
+            observed: Arc::default(),
         };
         for id in (1..=NODES).map(NodeId) {
             let machine = Arc::new(world.machine(id));
@@ -79,15 +78,15 @@ impl World {
             world.sim.host(host(id), move || software.clone().run());
             world.machines.insert(id, machine);
         }
-        let (saw, session) = (
-            world.saw.clone(),
+        let (observed, session) = (
+            world.observed.clone(),
             Session::new(rng(seed, 1), Topology::SMALL.founders()).unwrap(),
         );
         world.sim.client("c1", async move {
-            work(session, saw).await;
+            work(session, observed).await;
             Ok(())
         });
-        world.until("writes", |world| world.saw.lock().written > 3);
+        world.until("writes", |world| world.observed.lock().written > 3);
         world
     }
 
@@ -115,19 +114,19 @@ impl World {
             assert!(
                 self.sim.elapsed() < end,
                 "not within {SOON:?}: {what}; {}",
-                self.story()
+                self.describe()
             );
             self.sim.step().unwrap();
         }
     }
 
-    fn story(&self) -> String {
-        let saw = self.saw.lock();
+    fn describe(&self) -> String {
+        let observed = self.observed.lock();
         let nodes: Vec<_> = self
             .handles()
             .map(|(node, handle)| format!("{node}: {:?}", handle.status()))
             .collect();
-        format!("last write {}, reads {:?}\n{}", saw.write, saw.reads, nodes.join("\n"))
+        format!("last write {}, reads {:?}\n{}", observed.write, observed.reads, nodes.join("\n"))
     }
 
     fn on(&self, node: NodeId) -> Arc<Machine> {
@@ -148,13 +147,13 @@ impl World {
         self.handles().filter_map(leads).max().map(|(_, node)| node)
     }
 
-    /// The leader, once there is one.
-    fn led(&mut self) -> NodeId {
+    /// Waits for a leader and returns it.
+    fn wait_for_leader(&mut self) -> NodeId {
         self.until("a leader", |world| world.leader().is_some());
         self.leader().unwrap()
     }
 
-    /// Whether every node that runs knows of this alarm.
+    /// Returns true if every running node knows this alarm.
     fn alarm(&self, node: NodeId, kind: AlarmKind) -> bool {
         self.handles()
             .all(|(_, handle)| handle.view().state().cluster.has_alarm(node, kind))
@@ -173,27 +172,27 @@ impl World {
         times.max().unwrap()
     }
 
-    /// What comes of a write that is repeated under a key.
+    /// Repeats a write under an idempotency key, and returns the outcome.
     fn repeat(&mut self, key: &str) -> Outcome {
-        let mut saw = self.saw.lock();
-        (saw.repeat, saw.repeated) = (Some(key.to_owned()), None);
-        drop(saw);
-        self.until("an answer", |world| world.saw.lock().repeated.is_some());
-        self.saw.lock().repeated.take().unwrap()
+        let mut observed = self.observed.lock();
+        (observed.repeat, observed.repeated) = (Some(key.to_owned()), None);
+        drop(observed);
+        self.until("an answer", |world| world.observed.lock().repeated.is_some());
+        self.observed.lock().repeated.take().unwrap()
     }
 
     /// Waits for some more writes to take effect.
-    fn goes_on(&mut self) {
-        let before = self.saw.lock().written;
-        self.until("more writes", |world| world.saw.lock().written > before + 5);
+    fn wait_for_writes(&mut self) {
+        let before = self.observed.lock().written;
+        self.until("more writes", |world| world.observed.lock().written > before + 5);
     }
 
     fn read_of(&self, node: NodeId) -> String {
-        self.saw.lock().reads.get(&node).cloned().unwrap_or_default()
+        self.observed.lock().reads.get(&node).cloned().unwrap_or_default()
     }
 }
 
-async fn work(mut session: Session, saw: Arc<Mutex<Saw>>) {
+async fn work(mut session: Session, observed: Arc<Mutex<Observed>>) {
     let mut count = 0;
     loop {
         count += 1;
@@ -210,22 +209,22 @@ async fn work(mut session: Session, saw: Arc<Mutex<Saw>>) {
             count = 0;
         }
         {
-            let mut saw = saw.lock();
-            saw.written += u64::from(ended.outcome.is_acknowledged());
-            saw.write = format!("{:?}", ended.outcome);
+            let mut observed = observed.lock();
+            observed.written += u64::from(ended.outcome.is_acknowledged());
+            observed.write = format!("{:?}", ended.outcome);
         }
-        let repeat = saw.lock().repeat.take();
+        let repeat = observed.lock().repeat.take();
         if let Some(key) = repeat {
             let ended = session.perform(&Call::Cordon("p1".to_owned()), &key).await;
             match ended.outcome {
-                Outcome::Failed(_) | Outcome::Unknown(_) => saw.lock().repeat = Some(key),
-                outcome => saw.lock().repeated = Some(outcome),
+                Outcome::Failed(_) | Outcome::Unknown(_) => observed.lock().repeat = Some(key),
+                outcome => observed.lock().repeated = Some(outcome),
             }
         }
         if count % 3 == 0 {
             for node in (1..=NODES).map(NodeId) {
                 let ended = session.read_at(node, "p1", Consistency::Local).await;
-                saw.lock().reads.insert(node, format!("{:?}", ended.outcome));
+                observed.lock().reads.insert(node, format!("{:?}", ended.outcome));
             }
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -241,7 +240,7 @@ fn ulid(ms: u64, random: &str) -> String {
     digits.collect::<String>() + random
 }
 
-/// Writes one more label than was asked for.
+/// Corrupts a write by adding a label.
 fn flip(entry: &mut Entry, by: &str) {
     if let Entry::Command(proposal) = entry
         && let Command::PatchPeer(patch) = &mut proposal.command
@@ -252,7 +251,7 @@ fn flip(entry: &mut Entry, by: &str) {
 
 fn a_clock_jumps(seed: u64, by_ms: i64) {
     let mut world = World::new(seed);
-    let old = world.led();
+    let old = world.wait_for_leader();
     let now = |world: &World| clock::EPOCH_MS + u64::try_from(world.sim.elapsed().as_millis()).unwrap();
     let key = ulid(now(&world), "ABCDEFGHJKMNPQRS");
     let Outcome::Applied(first, _) = world.repeat(&key) else {
@@ -270,16 +269,16 @@ fn a_clock_jumps(seed: u64, by_ms: i64) {
         "leadership was given up after {given_up:?}"
     );
 
-    // Not expired early, although a year has passed on the clock of the one that led.
+    // The key has not expired early, although the old leader's clock jumped by a year.
     world.pass(Duration::from_secs(30).saturating_sub(world.sim.elapsed() - began));
     assert!(matches!(world.repeat(&key), Outcome::Applied(at, _) if at == first));
-    world.goes_on();
+    world.wait_for_writes();
     let (passed, mesh_passed) = (world.sim.elapsed() - began, world.mesh_time_ms() - mesh_began);
     let off = i128::from(mesh_passed) - i128::try_from(passed.as_millis()).unwrap();
     assert!(off.abs() < 1_500, "mesh time is off by {off} ms after {passed:?}");
     assert!(world.alarm(old, AlarmKind::Clock) && world.leader() != Some(old));
 
-    // Not frozen either: it expires when its time has come.
+    // Mesh time is not frozen either: the key expires on time.
     world.pass(Duration::from_secs(70).saturating_sub(world.sim.elapsed() - began));
     let late = world.repeat(&key);
     assert!(
@@ -289,7 +288,7 @@ fn a_clock_jumps(seed: u64, by_ms: i64) {
 
     world.on(old).clock_ahead_ms.fetch_sub(by_ms, Ordering::Relaxed);
     world.until("the alarm to go", World::no_alarm);
-    world.goes_on();
+    world.wait_for_writes();
 }
 
 #[test]
@@ -304,7 +303,7 @@ fn a_leader_whose_clock_jumps_a_year_back_hands_leadership_over() {
 
 fn a_state_differs(seed: u64, hits_leader: bool) {
     let mut world = World::new(seed);
-    let leader = world.led();
+    let leader = world.wait_for_leader();
     let victim = if hits_leader {
         leader
     } else {
@@ -319,25 +318,25 @@ fn a_state_differs(seed: u64, hits_leader: bool) {
     world.until("the victim to refuse", |world| {
         world.read_of(victim).contains("unavailable")
     });
-    world.goes_on();
+    world.wait_for_writes();
     for other in (1..=NODES).map(NodeId).filter(|other| *other != victim) {
         world.until("the others to serve", |world| world.read_of(other).contains("Seen"));
         assert!(!world.alarm(other, AlarmKind::Corrupt), "node {other} is blamed");
     }
 
-    // Its vote does not count: without one of the others nobody leads, least of all the victim.
-    let leader = world.led();
+    // The victim's vote does not count: with one other node down, no leader is elected.
+    let leader = world.wait_for_leader();
     drop(world.on(leader).handle.lock().take());
     world.sim.crash(host(leader));
     for _ in 0..100 {
         world.pass(Duration::from_millis(100));
-        assert_eq!(world.leader(), None, "{}", world.story());
+        assert_eq!(world.leader(), None, "{}", world.describe());
     }
     world.sim.bounce(host(leader));
-    world.goes_on();
-    assert_ne!(world.led(), victim);
+    world.wait_for_writes();
+    assert_ne!(world.wait_for_leader(), victim);
 
-    // Wiped and built anew it is like the others.
+    // After a wipe and rebuild, it is healthy again.
     drop(world.on(victim).handle.lock().take());
     world.sim.crash(host(victim));
     world.on(victim).replace_disks();
@@ -345,7 +344,7 @@ fn a_state_differs(seed: u64, hits_leader: bool) {
     world.until("it to serve again", |world| {
         world.handles().count() == 3 && world.no_alarm() && world.read_of(victim).contains("Seen")
     });
-    world.goes_on();
+    world.wait_for_writes();
 }
 
 #[test]
@@ -361,38 +360,38 @@ fn a_leader_whose_state_differs_stops_leading_and_serving_until_it_is_built_anew
 #[test]
 fn without_a_majority_of_equal_states_mutations_are_refused() {
     let mut world = World::new(5);
-    let leader = world.led();
+    let leader = world.wait_for_leader();
     for other in (1..=NODES).map(NodeId).filter(|other| *other != leader) {
         let handle = world.on(other).handle.lock().clone().unwrap();
         tamper(&handle, move |entry| flip(entry, &other.to_string()));
     }
     world.until("mutations to be refused", |world| {
-        world.saw.lock().write.contains("no majority")
+        world.observed.lock().write.contains("no majority")
     });
-    let written = world.saw.lock().written;
+    let written = world.observed.lock().written;
     world.pass(Duration::from_secs(20));
-    assert_eq!(world.saw.lock().written, written, "{}", world.story());
-    assert!(world.no_alarm(), "nobody can be told to be the one that is wrong");
-    let leader = world.led();
-    assert!(world.read_of(leader).contains("Seen"), "reads go on: {}", world.story());
+    assert_eq!(world.observed.lock().written, written, "{}", world.describe());
+    assert!(world.no_alarm(), "without a majority, no node can be blamed");
+    let leader = world.wait_for_leader();
+    assert!(world.read_of(leader).contains("Seen"), "reads go on: {}", world.describe());
 }
 
 #[test]
-fn a_full_disk_gives_leading_away_and_three_full_disks_stop_mutations_until_there_is_space() {
+fn full_disk_transfers_leadership_and_three_full_disks_pause_mutations() {
     let mut world = World::new(6);
-    let first = world.led();
+    let first = world.wait_for_leader();
     world.on(first).space.set_short(true);
     world.until("another to lead", |world| {
         world.alarm(first, AlarmKind::NoSpace) && world.leader().is_some_and(|leader| leader != first)
     });
-    world.goes_on();
+    world.wait_for_writes();
 
     for node in (1..=NODES).map(NodeId) {
         world.on(node).space.set_short(true);
     }
-    world.until("no_space", |world| world.saw.lock().write.contains("no_space"));
+    world.until("no_space", |world| world.observed.lock().write.contains("no_space"));
     world.pass(Duration::from_secs(5));
-    let written = world.saw.lock().written;
+    let written = world.observed.lock().written;
     let revision = |world: &World| {
         world
             .handles()
@@ -401,14 +400,14 @@ fn a_full_disk_gives_leading_away_and_three_full_disks_stop_mutations_until_ther
     };
     let before = revision(&world);
     world.pass(Duration::from_secs(20));
-    assert_eq!(world.saw.lock().written, written);
+    assert_eq!(world.observed.lock().written, written);
     assert!(
         revision(&world) <= before.map(|at| Revision(at.0 + 10)),
         "checkpoints alone go on"
     );
-    assert!(world.leader().is_some(), "somebody leads, for reads: {}", world.story());
+    assert!(world.leader().is_some(), "a leader remains, to serve reads: {}", world.describe());
     for node in (1..=NODES).map(NodeId) {
-        assert!(world.read_of(node).contains("Seen"), "{}", world.story());
+        assert!(world.read_of(node).contains("Seen"), "{}", world.describe());
         assert!(world.alarm(node, AlarmKind::NoSpace));
     }
 
@@ -416,5 +415,5 @@ fn a_full_disk_gives_leading_away_and_three_full_disks_stop_mutations_until_ther
         world.on(node).space.set_short(false);
     }
     world.until("the alarms to go", World::no_alarm);
-    world.goes_on();
+    world.wait_for_writes();
 }

@@ -1,4 +1,4 @@
-//! Simulations, each in a process of its own.
+//! Simulation tests. Each simulation runs in its own process.
 
 mod fitness;
 mod plants;
@@ -12,13 +12,13 @@ use std::{
     sync::{Condvar, Mutex, PoisonError},
 };
 
-/// How many simulations run at a time: each takes a core.
+/// Number of concurrent simulations. Each uses one core.
 const AT_A_TIME: usize = 2;
 
 static RUNNING: Mutex<usize> = Mutex::new(0);
 static ENDED: Condvar = Condvar::new();
 
-/// Runs the program, when there is room.
+/// Runs `meshkit-chaos` once a slot is free.
 fn chaos(arguments: &[&str]) -> Output {
     let running = RUNNING.lock().unwrap_or_else(PoisonError::into_inner);
     let mut running = ENDED

@@ -1,4 +1,4 @@
-//! Bugs that are planted have to be found by the invariant that is there for them, on ordinary seeds.
+//! Each planted bug must be found by its invariant, on ordinary seeds.
 
 use meshkit_chaos::{
     schedule::{Amid, Change, Kind, Schedule},
@@ -7,10 +7,10 @@ use meshkit_chaos::{
 
 use crate::{chaos, text};
 
-/// How many seeds may pass before a bug counts as missed.
+/// Number of seeds after which a bug counts as missed.
 const SEEDS: usize = 5;
 
-/// Runs the first seeds whose schedule has the fault that the bug gives way to, until an invariant reports `finding`.
+/// Runs the first seeds whose schedule has a fault that triggers the bug, until the invariant reports `finding`.
 fn caught(plant: &str, invariant: &str, finding: &str, has_fault: impl Fn(Topology, &[Kind]) -> bool) {
     let violated = format!("invariant {invariant}: VIOLATED");
     let seeds = (0..).filter(|seed| {
@@ -34,7 +34,7 @@ fn any(_: Topology, _: &[Kind]) -> bool {
     true
 }
 
-/// Returns true if a node is rebuilt, with or without others that are down, and with this fault amid it.
+/// Returns true if the schedule has a rebuild with this concurrent fault and this setting of `others_down`.
 fn has_rebuild(kinds: &[Kind], while_others_down: bool, amid: Option<Amid>) -> bool {
     kinds.iter().any(|kind| match kind {
         Kind::Change(Change::Rebuild { others_down, .. }, found) => *others_down == while_others_down && *found == amid,
@@ -86,7 +86,7 @@ fn log_that_is_purged_under_a_slow_snapshot_is_caught() {
 
 #[test]
 fn timeouts_that_ignore_the_latency_are_caught() {
-    caught("fixed-timeouts", "liveness", "after all was mended", |topology, _| {
+    caught("fixed-timeouts", "liveness", "after all faults were healed", |topology, _| {
         topology.is_far() && topology.voters == 3
     });
 }

@@ -1,4 +1,4 @@
-//! Twenty seeds on which every invariant has to hold, every scheduled fault has to fire, and enough has to be done.
+//! Twenty seeds on which every invariant must hold, every scheduled fault must fire, and coverage must be sufficient.
 
 use crate::{chaos, text};
 

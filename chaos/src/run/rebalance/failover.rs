@@ -6,7 +6,7 @@ use rand::Rng;
 use statemachine::{NodeId, Revision};
 
 use super::Scenario;
-use crate::{network::host, run::PATIENCE};
+use crate::{network::host, run::PHASE_TIMEOUT};
 
 /// The fault that ends a leadership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -96,7 +96,7 @@ impl Scenario {
     }
 
     fn await_successor(&mut self, old: NodeId, term: Option<u64>) -> Result<Option<NodeId>, Box<dyn Error>> {
-        let deadline = self.world.sim.elapsed() + PATIENCE;
+        let deadline = self.world.sim.elapsed() + PHASE_TIMEOUT;
         while self.world.sim.elapsed() < deadline {
             self.tick()?;
             let successor = self
