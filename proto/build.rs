@@ -32,20 +32,20 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .include_source_info(true)
         .include_imports(true)
         .open_files(FILES)?;
-    // Encoded by the compiler itself, which keeps the extensions: scope and HTTP are method options.
+    // The compiler's own encoding keeps extensions, which the scope and HTTP method options need.
     fs::write(out.join("descriptors.bin"), compiler.encode_file_descriptor_set())?;
 
-    // What calls carry, for `codec::wire!`.
+    // Collects the request and response types for `codec::wire!`.
     let files = compiler.file_descriptor_set();
     let methods = files
         .file
         .iter()
         .flat_map(|file| &file.service)
         .flat_map(|service| &service.method);
-    let carried = methods.flat_map(|method| [method.input_type(), method.output_type()]);
-    let carried = carried.filter_map(|name| name.strip_prefix(".meshkit.v1."));
-    let carried: BTreeSet<&str> = carried.collect();
-    let names: Vec<String> = carried.iter().map(|name| format!("crate::v1::{name}")).collect();
+    let messages = methods.flat_map(|method| [method.input_type(), method.output_type()]);
+    let messages = messages.filter_map(|name| name.strip_prefix(".meshkit.v1."));
+    let messages: BTreeSet<&str> = messages.collect();
+    let names: Vec<String> = messages.iter().map(|name| format!("crate::v1::{name}")).collect();
     fs::write(out.join("wire.rs"), format!("wire! {{ {} }}\n", names.join(", ")))?;
 
     let mut config = tonic_prost_build::Config::new();

@@ -1,4 +1,4 @@
-//! Messages on their way into gRPC frames and out of them.
+//! The gRPC codec: encodes messages into frames and decodes them.
 
 use std::marker::PhantomData;
 
@@ -12,19 +12,18 @@ use tonic::{
     codec::{self, DecodeBuf, Decoder, EncodeBuf, Encoder},
 };
 
-/// What calls carry: a message, written and read where it is defined, or bytes that somebody else wrote and will read.
+/// A gRPC payload: a message whose codec is compiled in its defining crate, or raw bytes that are passed through.
 ///
-/// What prost makes of messages is generic over where the bytes go, and would be compiled by every crate that calls: there it
-/// is spread over units of code that do not inline each other's calls, of which there is one for every field. `wire!` makes
-/// this of a [`prost::Message`].
+/// Prost's code is generic over the buffer, so every calling crate would compile it. There it would be split across
+/// codegen units, which cannot inline its per-field calls. `wire!` implements this trait for a [`prost::Message`].
 pub trait Wire: Default + Send + Sync + 'static {
-    /// All of it.
+    /// Encodes the whole message.
     fn to_wire(&self) -> Bytes;
 
-    /// Reads it.
+    /// Decodes a message.
     ///
     /// # Errors
-    /// The bytes are no such message.
+    /// The bytes are not a valid message of this type.
     fn from_wire(bytes: Bytes) -> Result<Self, DecodeError>;
 }
 
@@ -38,16 +37,16 @@ impl Wire for Bytes {
     }
 }
 
-/// Has messages that are named written and read in this crate: `wire! { A, B }`.
+/// Implements `Wire` for the listed messages, so that the calling crate compiles their codec: `wire! { A, B }`.
 #[macro_export]
 macro_rules! wire {
     ($($message:ty),* $(,)?) => {
         $(
             impl $crate::codec::Wire for $message {
-                // Inlined, it would be compiled elsewhere again.
+                // Inlining would compile the codec again in other crates.
                 #[inline(never)]
                 fn to_wire(&self) -> ::bytes::Bytes {
-                    // A vector's writes are inlined where a buffer's are calls, one for each field and its length.
+                    // Writes to a `Vec` are inlined. Writes to a buffer cost a call for each field and each length.
                     ::prost::Message::encode_to_vec(self).into()
                 }
 
@@ -62,16 +61,16 @@ macro_rules! wire {
 
 include!(concat!(env!("OUT_DIR"), "/wire.rs"));
 
-/// Writes messages `E` and reads messages `D`: `application/grpc+proto`, as every client and server of the protocol has it.
+/// Encodes messages `E` and decodes messages `D` as standard `application/grpc+proto`.
 ///
-/// It differs from tonic's own in what it costs. A message is written into room for all of it, where a buffer that grows is
-/// copied as often as it doubles; and it is read from one slice, where every field would ask a chain of buffers how much is
-/// left. On pages of a thousand records that is a good part of the work.
+/// It is faster than tonic's codec. It reserves space for the whole message, which avoids a copy each time the buffer
+/// doubles. It decodes from one slice, which avoids a length query on a buffer chain for every field. These costs are
+/// significant for pages of a thousand records.
 #[derive(Debug)]
 pub struct Codec<E, D, const SERVED: bool = false>(PhantomData<(E, D)>);
 
-/// What servers read requests with. An empty message of a list takes two bytes on the wire and a hundred times that in memory,
-/// so there is a limit to the fields of one request, each item of a list counted.
+/// The server's codec, which limits the number of fields in a request, counting each list item. An empty message in a
+/// list takes two bytes on the wire and a hundred times that in memory.
 pub type Served<E, D> = Codec<E, D, true>;
 
 impl<E, D, const SERVED: bool> Default for Codec<E, D, SERVED> {
@@ -99,7 +98,7 @@ where
     }
 }
 
-/// Writes messages.
+/// Message encoder.
 #[derive(Debug)]
 pub struct Writer<M>(PhantomData<M>);
 
@@ -115,16 +114,16 @@ impl<M: Wire> Encoder for Writer<M> {
     }
 }
 
-/// Reads a request; what is wrong with it, in words, where it is none of ours or has too many fields.
+/// Decodes a request.
 ///
 /// # Errors
-/// As said.
+/// Returns a description if the bytes are not a valid message or have too many fields.
 pub fn request<M: Wire>(bytes: Bytes) -> Result<M, String> {
     count(&bytes, super::json::VALUES_MAX)?;
     M::from_wire(bytes).map_err(|error| error.to_string())
 }
 
-/// Refuses a message that has too many fields. What is no message at all is left to who decodes it.
+/// Rejects a message with too many fields. Malformed input is left for the decoder to reject.
 fn count(mut bytes: &[u8], most: usize) -> Result<(), String> {
     let mut fields = 0_usize;
     while let Ok((number, form)) = decode_key(&mut bytes) {
@@ -141,7 +140,7 @@ fn count(mut bytes: &[u8], most: usize) -> Result<(), String> {
     Ok(())
 }
 
-/// Reads messages.
+/// Message decoder.
 #[derive(Debug)]
 pub struct Reader<M, const SERVED: bool>(PhantomData<M>);
 
@@ -150,7 +149,7 @@ impl<M: Wire, const SERVED: bool> Decoder for Reader<M, SERVED> {
     type Error = Status;
 
     fn decode(&mut self, from: &mut DecodeBuf<'_>) -> Result<Option<M>, Status> {
-        // Shares what came in; it is not copied.
+        // This shares the received buffer without copying.
         let bytes = from.copy_to_bytes(from.remaining());
         let read = match SERVED {
             true => request(bytes).map_err(Status::invalid_argument),
@@ -170,7 +169,7 @@ mod tests {
         let items = |count: usize| [0x0a, 0].repeat(count);
         assert!(count(&items(9), 9).is_ok());
         assert!(count(&items(10), 9).is_err());
-        // Torn, or none of ours: to be refused by who decodes it.
+        // Truncated or malformed input is left for the decoder to reject.
         assert!(count(&[0x0a, 9, 1], 9).is_ok());
         assert!(count(&[0xff; 12], 9).is_ok());
     }

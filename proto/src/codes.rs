@@ -2,8 +2,8 @@
 
 macro_rules! codes {
     ($($(#[$doc:meta])* $variant:ident: $name:literal, $http:literal, $grpc:ident, $exit:literal, $retryable:literal;)*) => {
-        /// The kind of a refusal. The codes themselves are [`Code::as_str`]. Broken rules (`peer_draining`,
-        /// `last_active_cluster` and so on) are all of the kind [`Code::Rule`] and carry their own name.
+        /// The kind of an error. [`Code::as_str`] returns the code. Rule violations (`peer_draining`,
+        /// `last_active_cluster` and so on) all have the kind [`Code::Rule`] and carry their own name.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
         pub enum Code {
             $($(#[$doc])* $variant,)*
@@ -13,7 +13,7 @@ macro_rules! codes {
             /// Every kind.
             pub const ALL: [Self; [$($name),*].len()] = [$(Self::$variant),*];
 
-            /// Returns the code as it is written; `rule` for the kind whose members have names of their own.
+            /// Returns the error code; `rule` for rule violations, which have their own names.
             #[must_use]
             pub const fn as_str(self) -> &'static str {
                 match self {
@@ -37,8 +37,16 @@ macro_rules! codes {
                 }
             }
 
-            /// Returns the exit code of `mesh`: 0 taken, 1 denied or not found, 2 usage, 3 cannot connect or no leader,
-            /// 4 authentication or scope, 5 conflict, 6 precondition, guardrail or limit, 7 timeout.
+            /// Returns the exit code of `mesh`.
+            ///
+            /// - 0: accepted
+            /// - 1: denied or not found
+            /// - 2: usage
+            /// - 3: cannot connect or no leader
+            /// - 4: authentication or scope
+            /// - 5: conflict
+            /// - 6: precondition, guardrail or limit
+            /// - 7: timeout
             #[must_use]
             pub const fn exit(self) -> u8 {
                 match self {
@@ -59,57 +67,57 @@ macro_rules! codes {
 
 // Columns: code, HTTP status, gRPC status, exit code, retryable.
 codes! {
-    /// A field or header is not of the right form.
+    /// A field or header is malformed.
     InvalidArgument: "invalid_argument", 400, InvalidArgument, 2, false;
-    /// A cursor or resume token of another mesh, another filter, or not one of ours.
+    /// A cursor or resume token is malformed, or belongs to another mesh or filter.
     TokenMismatch: "token_mismatch", 400, InvalidArgument, 2, false;
     /// The body is over the limit.
     TooLarge: "too_large", 413, InvalidArgument, 2, false;
-    /// The body's type is none that is understood.
+    /// The body's media type is not supported.
     UnsupportedMediaType: "unsupported_media_type", 415, InvalidArgument, 2, false;
-    /// No credential, or one that proves nothing.
+    /// The credential is missing or invalid.
     Unauthenticated: "unauthenticated", 401, Unauthenticated, 4, false;
-    /// The credential was good once.
+    /// The credential has expired.
     CredentialExpired: "credential_expired", 401, Unauthenticated, 4, false;
-    /// The caller is known and may not do this.
+    /// The caller is authenticated but lacks the required scope.
     ScopeMissing: "scope_missing", 403, PermissionDenied, 4, false;
     /// There is no such record or path.
     NotFound: "not_found", 404, NotFound, 1, false;
     /// No namespace belongs to the service that a peer tries to join.
     ServiceUnknown: "service_unknown", 404, NotFound, 1, false;
-    /// The path does not take this HTTP method.
+    /// The path does not support this HTTP method.
     MethodNotAllowed: "method_not_allowed", 405, Unimplemented, 2, false;
-    /// The caller takes no form that the answer has.
+    /// The client accepts none of the response's media types.
     NotAcceptable: "not_acceptable", 406, InvalidArgument, 2, false;
     /// The record exists already.
     AlreadyExists: "already_exists", 409, AlreadyExists, 5, false;
-    /// The record is not as the caller last saw it.
+    /// The record has changed since the client read it.
     EtagMismatch: "etag_mismatch", 412, Aborted, 5, false;
     /// The mesh is not at the revision that the caller named.
     RevisionMismatch: "revision_mismatch", 412, Aborted, 5, false;
-    /// The request waits for a second person. Not a failure: it was taken, and nothing of it has taken effect.
+    /// The request was accepted and waits for approval. This is not a failure, and nothing has taken effect yet.
     PendingApproval: "pending_approval", 202, FailedPrecondition, 0, false;
     /// The request's effects have changed since it was staged.
     ApprovalStale: "approval_stale", 412, Aborted, 5, false;
-    /// The key was used for another request.
+    /// The idempotency key was used for a different request.
     IdempotencyKeyReused: "idempotency_key_reused", 422, FailedPrecondition, 5, false;
-    /// The key is older than what is remembered.
+    /// The idempotency key is older than the retention window.
     IdempotencyKeyExpired: "idempotency_key_expired", 422, FailedPrecondition, 5, false;
-    /// A rule of the domain, by its own name.
+    /// A domain rule was violated. The error carries the rule's name as its code.
     Rule: "rule", 409, FailedPrecondition, 6, false;
-    /// The action asks for the target's name again.
+    /// The action requires the target's name as confirmation.
     ConfirmationRequired: "confirmation_required", 428, FailedPrecondition, 6, false;
-    /// Replacing a record asks for its ETag.
+    /// Replacing a record requires its ETag.
     IfMatchRequired: "if_match_required", 428, FailedPrecondition, 6, false;
-    /// Too many requests of one principal.
+    /// The principal exceeded its rate limit.
     RateLimited: "rate_limited", 429, ResourceExhausted, 6, true;
     /// A quota or a queue is full.
     ResourceExhausted: "resource_exhausted", 429, ResourceExhausted, 6, true;
-    /// A watch that cannot keep up with what happens.
+    /// The client reads a watch too slowly.
     WatchTooSlow: "watch_too_slow", 429, ResourceExhausted, 6, true;
-    /// Another node leads.
+    /// Another node is the leader.
     NotLeader: "not_leader", 307, Unavailable, 3, true;
-    /// Not at the moment.
+    /// The request cannot be served at the moment.
     Unavailable: "unavailable", 503, Unavailable, 3, true;
     /// This cluster is passive, fenced, or without its mesh lease.
     NotActive: "not_active", 503, Unavailable, 3, true;
@@ -117,9 +125,9 @@ codes! {
     HandingOver: "handing_over", 503, Unavailable, 3, true;
     /// The revision has not happened yet.
     Future: "future", 503, Unavailable, 3, true;
-    /// No answer in time.
+    /// The request timed out.
     DeadlineExceeded: "deadline_exceeded", 504, DeadlineExceeded, 7, true;
-    /// The revision is older than what is kept.
+    /// The revision is older than the retained history.
     Compacted: "compacted", 410, OutOfRange, 6, false;
     /// The revision is on a timeline that was cut off.
     Diverged: "diverged", 410, OutOfRange, 6, false;
@@ -127,12 +135,12 @@ codes! {
     NoSpace: "no_space", 507, ResourceExhausted, 6, true;
     /// There is no such RPC.
     Unimplemented: "unimplemented", 501, Unimplemented, 2, false;
-    /// A fault of the server.
+    /// An internal server error.
     Internal: "internal", 500, Internal, 3, false;
 }
 
 impl Code {
-    /// The kind of a code as it is written. A name that is none of the general codes is a rule's.
+    /// Returns the kind of an error code. Any name that is not a general code is a rule's.
     #[must_use]
     pub fn of(name: &str) -> Self {
         let general = Self::ALL
@@ -147,7 +155,7 @@ mod tests {
     use super::Code;
 
     #[test]
-    fn names_lead_back_to_their_codes() {
+    fn codes_round_trip_through_their_names() {
         for code in Code::ALL {
             assert_eq!(Code::of(code.as_str()), code);
         }

@@ -1,10 +1,14 @@
 //! The JSON form of the contract's messages, for REST and for `mesh -o json`.
 //!
-//! Canonical proto JSON (camelCase names, RFC 3339 times, `"1.5s"` durations, base64 bytes) with MeshKit's rules:
-//! 64-bit integers are numbers, fields at their default are emitted while absent messages and `optional` fields are
-//! left out, unknown fields are refused, enum values are plain words that are read in any case and whose zero value
-//! is never written. The reader also takes the other spellings of proto JSON: `snake_case` names, enum numbers, quoted
-//! numbers, `1e2` for an integer, and URL-safe or unpadded base64.
+//! This is canonical proto JSON (camelCase names, RFC 3339 times, `"1.5s"` durations, base64 bytes) with these rules:
+//!
+//! - 64-bit integers are numbers.
+//! - Fields at their default are written. Absent messages and absent `optional` fields are omitted.
+//! - Unknown fields are rejected.
+//! - Enum values are names, read in any case. The zero value is never written.
+//!
+//! The reader also accepts the other spellings of proto JSON: `snake_case` names, enum numbers, quoted numbers, `1e2`
+//! for an integer, and URL-safe or unpadded base64.
 
 mod read;
 mod scalar;
@@ -22,12 +26,12 @@ pub use write::Json;
 /// Maximum number of characters of a bad value that an error repeats.
 const SHOWN_CHARS_MAX: usize = 60;
 
-/// Why a text is not the JSON form of a message.
+/// An error in converting between JSON and a message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Error {
     /// Path of the field at fault in JSON names (`labels.zone`, `endpoints[2]`); empty for the text as a whole.
     pub field: String,
-    /// What is wrong with it.
+    /// A description of the problem.
     pub detail: String,
 }
 
@@ -39,7 +43,7 @@ impl Error {
         }
     }
 
-    /// The same error one level further out.
+    /// Prefixes the field path with the enclosing field.
     fn within(mut self, outer: &str) -> Self {
         if self.field.is_empty() {
             self.field = outer.to_owned();
@@ -64,7 +68,7 @@ impl std::fmt::Display for Error {
 
 impl std::error::Error for Error {}
 
-/// A caller's text, bounded and printable.
+/// Truncates and escapes a client's text for an error message.
 fn shown(text: &str) -> String {
     text.chars()
         .take(SHOWN_CHARS_MAX)
@@ -75,8 +79,8 @@ fn shown(text: &str) -> String {
 /// Reads a message from JSON.
 ///
 /// # Errors
-/// The text is not one JSON object, has two values for a field, a field that the message does not have, or a value that the
-/// field cannot hold. The error names the field.
+/// The text is not one JSON object, or has an unknown field, an invalid value, or two values for a field. The error
+/// names the field.
 pub fn read(descriptor: &MessageDescriptor, text: &[u8]) -> Result<DynamicMessage, Error> {
     Object::parse(text)?.into_message(descriptor)
 }
@@ -86,7 +90,7 @@ pub fn write(message: &DynamicMessage, out: &mut Vec<u8>) -> Result<(), Error> {
     serde_json::to_writer(out, &Json(message)).map_err(|error| Error::new(error.to_string()))
 }
 
-/// A generated message as a JSON value.
+/// Converts a generated message to a JSON value.
 ///
 /// # Errors
 /// A time or duration is out of the range that JSON can show.
@@ -94,7 +98,7 @@ pub fn to_value<M: Message + prost::Name>(message: &M) -> Result<serde_json::Val
     serde_json::to_value(Json(&dynamic(message)?)).map_err(|error| Error::new(error.to_string()))
 }
 
-/// A generated message as JSON text.
+/// Converts a generated message to JSON text.
 ///
 /// # Errors
 /// A time or duration is out of the range that JSON can show.
@@ -112,7 +116,7 @@ pub fn from_slice<M: Message + prost::Name + Default>(text: &[u8]) -> Result<M, 
         .map_err(|error| Error::new(error.to_string()))
 }
 
-/// A generated message in its reflected form.
+/// Converts a generated message to a dynamic one.
 ///
 /// # Errors
 /// Never for messages of this contract; the conversion goes through the wire form, whose decoding can fail.

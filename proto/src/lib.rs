@@ -33,8 +33,8 @@ impl v1::Failover {
     pub const STEP_PREFLIGHT: &'static str = "preflight";
 }
 
-/// The encoded `FileDescriptorSet` of the contract, with comments and with the `google.api.http`,
-/// `meshkit.v1.scope`, `meshkit.v1.action` and `meshkit.v1.mutation` options of every method.
+/// The contract's encoded `FileDescriptorSet`. It includes comments, and every method's `google.api.http`,
+/// `meshkit.v1.scope`, `meshkit.v1.action` and `meshkit.v1.mutation` options.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
 /// The contract's descriptors, decoded once.

@@ -1,4 +1,4 @@
-//! Every RPC of the contract with its scope, its place in REST and its descriptors, read once from the descriptors.
+//! The table of RPCs with their scopes, REST routes and message types, built once from the descriptors.
 
 use std::{collections::HashMap, fmt, sync::LazyLock};
 
@@ -9,7 +9,7 @@ use crate::pool;
 /// A permission that a caller must hold. Within [`Scope::LADDER`], higher scopes include lower ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Scope {
-    /// `mesh.peer`: to speak as the peer that the credential names. No other scope includes it.
+    /// `mesh.peer`: to act as the peer that the credential names. No other scope includes it.
     Peer,
     /// `mesh.join`: to join peers to the service that the credential names. `mesh.admin` may join any service.
     Join,
@@ -17,17 +17,17 @@ pub enum Scope {
     Read,
     /// `mesh.observe`: audit, metrics, watches.
     Observe,
-    /// `mesh.operate`: the daily mutations.
+    /// `mesh.operate`: routine mutations.
     Operate,
-    /// `mesh.admin`: what cannot be taken back, and the cluster itself.
+    /// `mesh.admin`: irreversible changes, and cluster administration.
     Admin,
 }
 
 impl Scope {
-    /// The scopes of which higher ones include lower ones, lowest first.
+    /// The hierarchical scopes, lowest first. Each includes those before it.
     pub const LADDER: [Self; 4] = [Self::Read, Self::Observe, Self::Operate, Self::Admin];
 
-    /// The scope as tokens and refusals write it: `mesh.read` and so on.
+    /// Returns the name used in tokens and errors: `mesh.read` and so on.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -40,7 +40,7 @@ impl Scope {
         }
     }
 
-    /// The scope of that name.
+    /// Parses a scope name.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         [Self::Peer, Self::Join]
@@ -72,7 +72,7 @@ pub enum HttpVerb {
 }
 
 impl HttpVerb {
-    /// The method as HTTP writes it.
+    /// Returns the HTTP method name.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -90,7 +90,7 @@ impl HttpVerb {
 pub enum Segment {
     /// Matches itself.
     Literal(String),
-    /// Matches one segment, into the field of this name.
+    /// Matches any one segment, and binds it to the field of this name.
     Variable(String),
 }
 
@@ -101,7 +101,7 @@ pub struct Template {
     pub text: String,
     /// The segments between slashes.
     pub segments: Vec<Segment>,
-    /// What follows the last colon: `drain`.
+    /// The custom verb after the last colon: `drain`.
     pub verb: Option<String>,
 }
 
@@ -130,30 +130,30 @@ impl Template {
     }
 }
 
-/// Where a method's request is in HTTP.
+/// A method's REST route.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HttpRule {
     /// The HTTP method.
     pub verb: HttpVerb,
     /// The path.
     pub template: Template,
-    /// True where fields that are not in the path come in the body; false where they come in the query.
+    /// True if fields outside the path are in the body; false if they are in the query.
     pub body: bool,
 }
 
-/// What an RPC answers.
+/// The form of an RPC's response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Form {
     /// One message; as REST, a JSON document.
     Message,
-    /// A stream of pieces of one file, each in the field `data`; as REST, the file itself.
+    /// A stream of file chunks, each in the field `data`; as REST, the file itself.
     Download,
     /// A stream of messages, each with one member of the oneof `message`; as REST, server-sent events.
     Events,
 }
 
 impl Form {
-    /// True where messages come until the answer is over, so that it has no length and no deadline of a request.
+    /// Returns true for streamed responses, which have no content length and no request deadline.
     #[must_use]
     pub const fn is_stream(self) -> bool {
         match self {
@@ -172,25 +172,25 @@ pub struct Method {
     pub service: String,
     /// `DrainPeer`.
     pub name: String,
-    /// `peers.drain`: how audit and `can-i` call it.
+    /// `peers.drain`: the name used by the audit trail and `can-i`.
     pub action: String,
-    /// What the caller must hold.
+    /// The required scope.
     pub scope: Scope,
-    /// True where it changes replicated state, so that only the leader serves it.
+    /// True if it changes replicated state, so that only the leader serves it.
     pub mutation: bool,
-    /// True where only the leader can answer, although it changes nothing that is replicated.
+    /// True if only the leader serves it, although it changes no replicated state.
     pub leader: bool,
-    /// True where every peer calls it again and again: a call that went well is no news.
+    /// True if every peer calls it periodically. Successful calls are logged at debug level.
     pub routine: bool,
-    /// Its place in REST.
+    /// The REST route.
     pub http: HttpRule,
-    /// The request.
+    /// The request type.
     pub input: MessageDescriptor,
-    /// The answer, or each message of it.
+    /// The type of the response, or of each streamed message.
     pub output: MessageDescriptor,
-    /// What the answer is made of.
+    /// The form of the response.
     pub form: Form,
-    /// The comment of the contract.
+    /// The method's comment in the contract.
     pub doc: String,
 }
 
@@ -313,7 +313,8 @@ impl Options {
     }
 }
 
-/// How a method answers; none where it streams what is neither a file nor events. Clients never stream.
+/// Returns a method's response form, or `None` if it streams neither a file nor events. Client streaming is not
+/// supported.
 fn form(method: &MethodDescriptor) -> Option<Form> {
     if !method.is_server_streaming() && !method.is_client_streaming() {
         return Some(Form::Message);
@@ -348,7 +349,7 @@ fn rule(rule: &DynamicMessage) -> Option<HttpRule> {
     Some(HttpRule { verb, template, body })
 }
 
-/// The comment before an element of the contract, by the element's path in its file; empty where there is none.
+/// Returns the leading comment of the element at `path` in a file; empty if there is none.
 #[must_use]
 pub fn comment(file: &prost_reflect::FileDescriptor, path: &[i32]) -> String {
     let info = file.file_descriptor_proto().source_code_info.as_ref();

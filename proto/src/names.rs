@@ -1,16 +1,16 @@
 //! Names by which a caller controls a request or a program: headers, gRPC metadata and environment variables.
 //!
-//! An unknown name is ignored, so that newer clients can speak to older nodes. A misspelt one must not be: `Mesh-DryRun`
-//! would carry out what was meant as a dry run. [`is_near_miss`] tells the two apart.
+//! An unknown name is ignored, so that newer clients work with older nodes. A misspelt name must be rejected: ignoring
+//! `Mesh-DryRun` would apply a request intended as a dry run. [`is_near_miss`] distinguishes the two.
 
 use std::sync::LazyLock;
 
-/// A name that has an effect.
+/// A recognized name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Name {
     /// The name as documentation writes it.
     pub text: &'static str,
-    /// Other names that people give it. They are refused like misspellings, and so are misspellings of them.
+    /// Common wrong names for it. They and their misspellings are rejected like misspellings of `text`.
     pub instead: &'static [&'static str],
 }
 
@@ -18,10 +18,10 @@ const fn name(text: &'static str) -> Name {
     Name { text, instead: &[] }
 }
 
-/// Headers of requests, which gRPC metadata repeats.
+/// Request headers, which are also the gRPC metadata keys.
 ///
-/// Without the prefix `Mesh-`, only what nothing else uses is listed: proxies and frameworks send `X-Request-Id`,
-/// `X-CSRF-Token` and `Forwarded` by themselves.
+/// A name without the prefix `Mesh-` is listed only if other software does not use it. Proxies and frameworks add
+/// `X-Request-Id`, `X-CSRF-Token` and `Forwarded` on their own.
 pub const HEADERS: &[Name] = &[
     Name {
         text: "Mesh-Dry-Run",
@@ -61,7 +61,7 @@ pub const HEADERS: &[Name] = &[
     name("Mesh-Forwarded"),
 ];
 
-/// Headers of answers. Clients and proxies may send them back, without effect.
+/// Response headers. Clients and proxies may send them back, without effect.
 pub const ANSWER_HEADERS: &[&str] = &[
     "Mesh-Approval-Needed",
     "Mesh-Code",
@@ -113,7 +113,7 @@ pub const CLIENT_VARIABLES: &[Name] = &[
     },
 ];
 
-/// Returns the header that was meant by a misspelt one. A header that is known, or far from all that are, returns `None`.
+/// Returns the intended header for a misspelt one. Returns `None` if the header is known or resembles no known one.
 #[must_use]
 pub fn header_meant(given: &str) -> Option<&'static str> {
     static SPELLINGS: LazyLock<Vec<(Spelling, &str)>> = LazyLock::new(|| spellings(HEADERS));
@@ -125,8 +125,8 @@ pub fn header_meant(given: &str) -> Option<&'static str> {
     if is_known { None } else { meant(given, &SPELLINGS) }
 }
 
-/// Returns the variable of `mesh` that was meant by a misspelt one. A variable that is known, or far from all that are,
-/// returns `None`.
+/// Returns the intended `mesh` variable for a misspelt one. Returns `None` if the variable is known or resembles no
+/// known one.
 #[must_use]
 pub fn client_variable_meant(given: &str) -> Option<&'static str> {
     static SPELLINGS: LazyLock<Vec<(Spelling, &str)>> = LazyLock::new(|| spellings(CLIENT_VARIABLES));
@@ -134,14 +134,14 @@ pub fn client_variable_meant(given: &str) -> Option<&'static str> {
     if is_known { None } else { meant(given, &SPELLINGS) }
 }
 
-/// Returns true if `given` is another name than `name`, and most likely a misspelling of it: letter case, dashes and
-/// underscores, `X-` before it, `Meshkit` for `Mesh`, a plural, a doubled word, or one slip of the keyboard.
+/// Returns true if `given` is a likely misspelling of `name`. That covers letter case, dashes and underscores, an `X-`
+/// prefix, `Meshkit` for `Mesh`, a plural, a doubled word, and one typo.
 #[must_use]
 pub fn is_near_miss(given: &str, name: &str) -> bool {
     given != name && Spelling::of(name).is_near(&Spelling::of(given))
 }
 
-/// Returns the one of `names` that was meant by a misspelt one, such as a field of a message.
+/// Returns the entry of `names` that `given` is a misspelling of, such as a field of a message.
 pub fn meant_among<'a>(given: &str, names: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let given = Spelling::of(given);
     names.into_iter().find(|name| Spelling::of(name).is_near(&given))
@@ -158,15 +158,15 @@ fn spellings(known: &[Name]) -> Vec<(Spelling, &'static str)> {
 
 fn meant(given: &str, known: &[(Spelling, &'static str)]) -> Option<&'static str> {
     let given = Spelling::of(given);
-    // A name that differs in dashes and case alone goes before one that differs in a letter.
+    // A match that differs only in dashes and case is preferred to one that differs in a letter.
     let same = known.iter().find(|(name, _)| name.is_same(&given));
     let found = same.or_else(|| known.iter().find(|(name, _)| name.is_near(&given)));
     found.map(|(_, meant)| *meant)
 }
 
-/// A name reduced to what people remember of it.
+/// A name normalized for fuzzy comparison.
 struct Spelling {
-    /// True if the product's name goes before the rest.
+    /// True if the name starts with `mesh` or `meshkit`.
     ours: bool,
     /// The rest in lower case, without separators and doubled words.
     rest: Vec<u8>,
@@ -211,13 +211,13 @@ impl Spelling {
         self.ours == given.ours && self.rest == given.rest
     }
 
-    /// The shorter a name, the more others are one letter away and mean something else.
+    /// Short names get a stricter test, because more unrelated names are one letter away from them.
     fn is_near(&self, given: &Self) -> bool {
         let (name, given_rest) = (&*self.rest, &*given.rest);
         let near = || match name.len() {
             0..=3 => given_rest.strip_prefix(name) == Some(b"s"),
-            4 => name.len() != given_rest.len() && is_slip(name, given_rest, self.is_compound),
-            _ => is_slip(name, given_rest, self.is_compound),
+            4 => name.len() != given_rest.len() && is_typo(name, given_rest, self.is_compound),
+            _ => is_typo(name, given_rest, self.is_compound),
         };
         self.is_same(given) || (self.ours == given.ours && near())
     }
@@ -225,7 +225,7 @@ impl Spelling {
 
 /// Returns true if one letter is missing, doubled, or swapped with the next, or there is an `s` at the end. In a name of
 /// several words any one letter may be wrong or added. Digits make another name: `MESH_TOKEN_2`.
-fn is_slip(name: &[u8], given: &[u8], is_compound: bool) -> bool {
+fn is_typo(name: &[u8], given: &[u8], is_compound: bool) -> bool {
     let begin = name.iter().zip(given).take_while(|(name, given)| name == given).count();
     let before = begin.checked_sub(1).map(|last| &name[last]);
     let is_letter = |byte: &u8| is_compound && byte.is_ascii_alphabetic();
@@ -245,7 +245,7 @@ fn is_slip(name: &[u8], given: &[u8], is_compound: bool) -> bool {
 mod tests {
     use super::*;
 
-    /// All ways to write a name that its rules cover. Letters of the prefix stay as they are.
+    /// Generates every misspelling of a name that the rules cover. The prefix gets no typos.
     fn misspellings(name: &str) -> Vec<String> {
         let separator = if name.contains('_') { '_' } else { '-' };
         let other = if separator == '_' { "-" } else { "_" };
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn misspelt_names_are_found_with_what_was_meant() {
+    fn misspelt_names_resolve_to_the_intended_name() {
         for known in HEADERS {
             for given in misspellings(known.text) {
                 let is_other = given.eq_ignore_ascii_case(known.text);
@@ -362,7 +362,7 @@ mod tests {
 
     /// Later releases may add names, and clients, browsers and proxies send many of their own.
     #[test]
-    fn names_of_others_and_of_later_releases_pass() {
+    fn third_party_and_future_names_are_not_misspellings() {
         let headers = "accept accept-charset accept-encoding accept-language access-control-request-headers \
             access-control-request-method authorization baggage cache-control cdn-loop cf-connecting-ip cf-ipcountry cf-ray \
             cf-visitor client-ip connection content-encoding content-length content-type cookie correlation-id date depth dnt \

@@ -21,7 +21,7 @@ impl Object {
             .any(|(name, _)| name == field.json_name() || name == field.name())
     }
 
-    /// The message that this object is the JSON form of.
+    /// Converts the object to a message.
     ///
     /// # Errors
     /// As [`super::read`].
@@ -70,7 +70,7 @@ impl Object {
     }
 }
 
-/// Names the field that a misspelt one stands for, at the end of an error; empty if there is none.
+/// Returns an error suffix that suggests the intended field for a misspelt one; empty if none is close.
 #[must_use]
 pub fn meant(descriptor: &MessageDescriptor, given: &str) -> String {
     let fields: Vec<FieldDescriptor> = descriptor.fields().collect();
@@ -83,7 +83,7 @@ pub fn meant(descriptor: &MessageDescriptor, given: &str) -> String {
 fn field_value(field: &FieldDescriptor, tree: Tree, durations: DurationParser) -> Result<Option<Value>, Error> {
     let kind = field.kind();
     match tree {
-        // As in every proto JSON reader, null says that the field is not given.
+        // As in every proto JSON reader, null means that the field is absent.
         Tree::Null => Ok(None),
         Tree::List(items) if field.is_list() => {
             let read =
@@ -119,10 +119,10 @@ fn value(kind: &Kind, tree: Tree, durations: DurationParser) -> Result<Value, Er
         (Kind::Bool, Tree::Bool(value)) => Ok(Value::Bool(value)),
         (Kind::Bool, other) => Err(other.expected("true or false")),
         (Kind::Message(descriptor), tree) if descriptor.full_name() == "google.protobuf.Value" => any(descriptor, tree),
-        (Kind::Message(descriptor), Tree::Object(object)) if !known(descriptor) => {
+        (Kind::Message(descriptor), Tree::Object(object)) if !is_well_known(descriptor) => {
             object.into_message_with(descriptor, durations).map(Value::Message)
         }
-        (Kind::Message(descriptor), other) if !known(descriptor) => Err(other.expected("an object")),
+        (Kind::Message(descriptor), other) if !is_well_known(descriptor) => Err(other.expected("an object")),
         (Kind::String | Kind::Bytes | Kind::Enum(_) | Kind::Message(_), Tree::Text(text)) => {
             scalar_with(kind, &text, durations)
         }
@@ -136,8 +136,8 @@ fn value(kind: &Kind, tree: Tree, durations: DurationParser) -> Result<Value, Er
     }
 }
 
-/// A value whose kind the request chooses: a number, a text, true, false or null. What holds other values is refused,
-/// since nothing in the contract takes it.
+/// Reads a `google.protobuf.Value`: a number, string, boolean or null. Arrays and objects are rejected, because no
+/// field of the contract accepts them.
 fn any(descriptor: &MessageDescriptor, tree: Tree) -> Result<Value, Error> {
     use prost_types::value::Kind as Any;
     let kind = match tree {
@@ -153,7 +153,7 @@ fn any(descriptor: &MessageDescriptor, tree: Tree) -> Result<Value, Error> {
     reflected(descriptor, &prost_types::Value { kind: Some(kind) })
 }
 
-/// Whether the message has a JSON form of its own: a string.
-fn known(descriptor: &MessageDescriptor) -> bool {
+/// Returns true for a well-known type, whose JSON form is a string.
+fn is_well_known(descriptor: &MessageDescriptor) -> bool {
     descriptor.package_name() == "google.protobuf"
 }

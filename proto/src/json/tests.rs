@@ -49,7 +49,7 @@ fn optional_fields_show_only_when_set() {
 }
 
 #[test]
-fn enum_words_come_in_any_case() {
+fn enum_names_are_case_insensitive() {
     for word in ["drained", "DRAINED", "Drained"] {
         let request = from_slice::<ListPeersRequest>(format!(r#"{{"status":"{word}"}}"#).as_bytes()).unwrap();
         assert_eq!(request.status(), peer::Status::Drained);
@@ -154,7 +154,7 @@ fn integers_come_as_numbers_or_strings() {
 }
 
 #[test]
-fn null_is_not_given() {
+fn null_is_treated_as_absent() {
     let request = from_slice::<DrainPeerRequest>(br#"{"id":"p","reason":null}"#).unwrap();
     assert_eq!(
         request,
@@ -216,7 +216,7 @@ fn a_setting_is_a_number_a_text_or_null() {
 }
 
 #[test]
-fn a_document_has_so_many_values_and_no_more() {
+fn document_with_too_many_values_is_rejected() {
     let document = |items: usize| format!(r#"{{"nodes":[{}]}}"#, vec!["{}"; items].join(","));
     // The document itself and its list are values as well.
     let most = VALUES_MAX - 2;

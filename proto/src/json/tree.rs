@@ -135,7 +135,7 @@ impl<'de> Visitor<'de> for TreeVisitor<'_> {
                 Some((_, first)) if *first == tree => {}
                 Some(_) => {
                     return Err(A::Error::custom(format_args!(
-                        "the member `{}` is there twice with different values",
+                        "the member `{}` is given twice with different values",
                         shown(&name)
                     )));
                 }

@@ -13,7 +13,7 @@ impl Serialize for Json<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let descriptor = self.0.descriptor();
         if descriptor.package_name() == "google.protobuf" {
-            // Times and durations have a form of their own, which the library knows.
+            // The library implements the special forms of timestamps and durations.
             let options = SerializeOptions::new().stringify_64_bit_integers(false);
             return self.0.serialize_with_options(serializer, &options);
         }
@@ -69,7 +69,7 @@ impl Serialize for Field<'_> {
                     return Err(S::Error::custom("a map whose kind is not a map entry"));
                 };
                 let kind = entry.map_entry_value_field().kind();
-                // In order of key, so that equal messages are equal texts.
+                // Sorted by key, so that equal messages produce equal text.
                 let sorted: BTreeMap<String, &Value> = values.iter().map(|(k, v)| (key(k), v)).collect();
                 let mut map = serializer.serialize_map(Some(sorted.len()))?;
                 for (key, value) in sorted {
@@ -84,7 +84,7 @@ impl Serialize for Field<'_> {
 fn word<S: Serializer>(kind: &Kind, number: i32, serializer: S) -> Result<S::Ok, S::Error> {
     match kind.as_enum().and_then(|e: &EnumDescriptor| e.get_value(number)) {
         Some(value) => serializer.serialize_str(value.name()),
-        // A value of a newer release: shown as it came.
+        // An unknown value from a newer release is written as its number.
         None => serializer.serialize_i32(number),
     }
 }

@@ -1,4 +1,4 @@
-//! The rules that every message and method of the contract keeps.
+//! Conventions that every message and method of the contract must follow.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -90,10 +90,10 @@ fn routes_fit_their_requests() {
             }
         }
         let reads = method.http.verb == HttpVerb::Get;
-        // What changes one node by itself is no mutation, which is the leader's.
-        // Sessions are begun and ended by way of any node, as a backup is noted.
+        // A node-local change is not a mutation, because mutations go through the leader. Any node can begin or end a
+        // session, or record a backup.
         let elsewhere = method.service == "NodeService" || method.service == "AuthService";
-        // A simulation asks with a body, and changes nothing; what a peer says of itself is not replicated.
+        // A simulation has a body but changes nothing. Heartbeats are not replicated.
         let asks = method.name == "SimulateShards" || method.name == "Heartbeat";
         let changes = method.mutation || (elsewhere || asks) && !reads;
         assert_eq!(reads, !changes, "{}: GET is for reads alone", method.path);
@@ -110,7 +110,7 @@ fn routes_fit_their_requests() {
 }
 
 #[test]
-fn no_word_twice_in_a_message() {
+fn enum_value_names_are_unique_within_a_message() {
     for message in messages() {
         let mut words = HashSet::new();
         for kind in message.child_enums() {
@@ -132,7 +132,8 @@ fn no_word_twice_in_a_message() {
     }
 }
 
-/// Every 64-bit field, with why it stays below 2^53, which JSON numbers hold exactly. A new one has to be argued here.
+/// Lists every 64-bit field with the reason why it stays below 2^53, which JSON numbers hold exactly. A new field must
+/// be added here.
 #[test]
 fn wide_integers_fit_json_numbers() {
     let counted_by_commits = "one per commit at most: 2^53 commits take 28,000 years at 10,000 a second";
@@ -233,7 +234,7 @@ fn lists_have_one_shape() {
     }
 }
 
-/// What leaves no line in the log of nodes where it went well.
+/// Nodes log successful routine calls only at debug level.
 #[test]
 fn only_heartbeats_are_routine() {
     let routine = methods::all().iter().filter(|method| method.routine);
