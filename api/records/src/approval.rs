@@ -5,7 +5,7 @@ use statemachine::record::{Approval, ApprovalState, Approvers, Scope};
 
 use crate::time;
 
-/// A request for approval, as its record alone tells it.
+/// Converts an approval request. Fields that depend on other records stay empty.
 #[must_use]
 pub fn approval(approval: &Approval) -> v1::Approval {
     let meta = &approval.meta;
@@ -51,7 +51,7 @@ pub fn approval(approval: &Approval) -> v1::Approval {
     }
 }
 
-/// Who has to agree; unspecified where nobody has to.
+/// Converts the required approvers. Returns `Unspecified` if no approval is needed.
 #[must_use]
 pub fn approvers(approvers: Approvers) -> v1::approval::Approvers {
     match approvers {
@@ -72,7 +72,7 @@ fn status(state: ApprovalState) -> v1::approval::Status {
     }
 }
 
-/// Whether a request has the status that a filter asks for; an unspecified one asks for none.
+/// Returns true if the request matches a status filter. `Unspecified` matches all.
 #[must_use]
 pub fn has_status(approval: &Approval, wanted: v1::approval::Status) -> bool {
     wanted == v1::approval::Status::Unspecified || status(approval.state) == wanted
@@ -80,23 +80,23 @@ pub fn has_status(approval: &Approval, wanted: v1::approval::Status) -> bool {
 
 fn hint(approval: &Approval) -> String {
     if approval.waits_for_requester() {
-        let (asked, action) = (approval.requester(), &approval.action);
-        return format!("{asked} repeats the request: {action} is carried out then");
+        let (requester, action) = (approval.requester(), &approval.action);
+        return format!("{requester} repeats the request: {action} is carried out then");
     }
     if !approval.is_pending() {
         return String::new();
     }
-    let (id, asked) = (&approval.id, approval.requester());
+    let (id, requester) = (&approval.id, approval.requester());
     let left = approval.approvers.count().saturating_sub(approval.agreed());
     let run = match left {
         2.. => "run",
         _ => "runs",
     };
     let who = match (approval.approvers.scope(), left) {
-        (Scope::Operate, _) => format!("somebody other than {asked} with mesh.operate"),
-        (Scope::Admin, 2..) => format!("two persons other than {asked} with mesh.admin"),
-        (Scope::Admin, _) if approval.agreed() > 0 => format!("a third person, other than {asked}, with mesh.admin"),
-        (Scope::Admin, _) => format!("somebody other than {asked} with mesh.admin"),
+        (Scope::Operate, _) => format!("a person other than {requester} with mesh.operate"),
+        (Scope::Admin, 2..) => format!("two persons other than {requester} with mesh.admin"),
+        (Scope::Admin, _) if approval.agreed() > 0 => format!("a third person, other than {requester}, with mesh.admin"),
+        (Scope::Admin, _) => format!("a person other than {requester} with mesh.admin"),
     };
     format!("{who} {run} `mesh approvals approve {id}`")
 }

@@ -14,8 +14,8 @@ use crate::{
 /// The highest feature level of the first release.
 const FIRST_RELEASE: u32 = 2;
 
-/// One revision as an entry of the audit trail. `previous` is the chain's hash before it; the bytes that are hashed come
-/// with it where `canonical` asks for them.
+/// Converts one revision to an audit record. `previous` is the chain's hash before it. If `canonical` is set, the
+/// record includes the hashed bytes.
 #[must_use]
 pub fn audit(recorded: &Recorded, previous: Hash, canonical: bool) -> v1::AuditRecord {
     let (shown, canonical) = match canonical {
@@ -30,10 +30,10 @@ pub fn audit(recorded: &Recorded, previous: Hash, canonical: bool) -> v1::AuditR
     }
 }
 
-/// The readable form of a unit, shown beside its canonical bytes, as the first release writes it.
+/// Converts a unit exactly as the first release does, for display beside its canonical bytes.
 ///
-/// The first release's `mesh audit verify` compares every sentence and every setting with what it makes of these bytes
-/// itself. Settings and namespace rules that came later are shown only if they are set.
+/// The first release's `mesh audit verify` compares every sentence and setting with its own conversion of these bytes.
+/// Settings and namespace rules added later are shown only if they are set.
 #[must_use]
 pub fn of_unit_to_verify(unit: &Unit) -> v1::AuditRecord {
     use v1::audit_record::record::Record as Form;
@@ -64,7 +64,7 @@ pub fn of_unit_to_verify(unit: &Unit) -> v1::AuditRecord {
     shown
 }
 
-/// What a unit alone says: without hashes and canonical bytes.
+/// Converts a unit to an audit record without hashes and canonical bytes.
 #[must_use]
 pub fn of_unit(unit: &Unit) -> v1::AuditRecord {
     v1::AuditRecord {
@@ -73,7 +73,7 @@ pub fn of_unit(unit: &Unit) -> v1::AuditRecord {
     }
 }
 
-/// The same without what became of each record, which is most of the work.
+/// Converts a unit like [`of_unit`], but skips the changed records, which are most of the work.
 #[must_use]
 pub fn of_unit_without_changes(unit: &Unit) -> v1::AuditRecord {
     let origin = &unit.origin;
@@ -105,12 +105,12 @@ pub fn of_unit_without_changes(unit: &Unit) -> v1::AuditRecord {
     }
 }
 
-/// The request for approval that a unit is about, and who asked.
+/// Returns the id and the requester of the approval request that a unit concerns.
 fn request(unit: &Unit) -> (String, String) {
     let asked = unit.approval();
     let requester = asked.map_or("", |approval| approval.requester()).to_owned();
     match &unit.outcome {
-        // Asked once more: it waits already, and nothing changed.
+        // A repeated request is already pending, so the unit has no changed approval record.
         Outcome::Staged { approval, .. } => (approval.to_string(), unit.origin.actor.clone()),
         _ => (
             asked.map_or_else(String::new, |approval| approval.id.to_string()),
@@ -161,7 +161,7 @@ fn outcome(unit: &Unit) -> (v1::audit_record::Outcome, String, String) {
     }
 }
 
-/// Describes a unit's events of rebalancing and replication in one line; empty if it has none.
+/// Describes a unit's rebalancing and replication events in one line; empty if it has none.
 fn describe_events(events: &[Event]) -> String {
     /// One unit can hold a guardrail hit for each of many peers.
     const SHOWN_MAX: usize = 5;
@@ -184,7 +184,7 @@ fn describe_events(events: &[Event]) -> String {
     shown.join("; ")
 }
 
-/// What was decided on a request for approval.
+/// Describes the decision on an approval request.
 fn decided(approval: &Approval) -> String {
     let (action, target, asked) = (&approval.action, &approval.target, approval.requester());
     match approval.state {
@@ -200,7 +200,7 @@ fn decided(approval: &Approval) -> String {
     }
 }
 
-/// What one record was and became; none where the change names no record.
+/// Converts one record's change. Returns `None` if the change names no record.
 #[must_use]
 pub fn change(change: &Change) -> Option<v1::audit_record::Change> {
     let (kind, id) = change.key()?;
@@ -212,7 +212,8 @@ pub fn change(change: &Change) -> Option<v1::audit_record::Change> {
     })
 }
 
-/// A record; none where the contract has no message for its kind: canonical bytes hold it.
+/// Converts a record. Returns `None` if the contract has no message for its kind; only the canonical bytes show it
+/// then.
 #[must_use]
 pub fn record(record: &Record) -> Option<v1::audit_record::Record> {
     use v1::audit_record::record::Record as Form;

@@ -5,7 +5,7 @@ use statemachine::record::{Cluster, ClusterPhase, Fencing};
 
 use crate::time;
 
-/// The descriptor of a cluster.
+/// Converts a cluster descriptor.
 #[must_use]
 pub fn cluster(cluster: &Cluster) -> v1::Cluster {
     let state = match cluster.state {
@@ -18,7 +18,7 @@ pub fn cluster(cluster: &Cluster) -> v1::Cluster {
         Fencing::Manual => v1::cluster::Fencing::Manual,
         Fencing::Lease => v1::cluster::Fencing::Lease,
     };
-    // The active one serves; of others nothing is known before they follow it.
+    // The active cluster is serving. A passive one's readiness is unknown until it replicates.
     let readiness = match cluster.state {
         ClusterPhase::Active => v1::cluster::Readiness::Ready,
         ClusterPhase::Passive => v1::cluster::Readiness::Unknown,
@@ -48,7 +48,7 @@ pub fn cluster(cluster: &Cluster) -> v1::Cluster {
     }
 }
 
-/// The state that a filter names; none where it names none.
+/// Converts a state filter. Returns `None` if it is unspecified.
 #[must_use]
 pub fn cluster_phase(state: v1::cluster::State) -> Option<ClusterPhase> {
     match state {

@@ -8,7 +8,7 @@ use statemachine::record::{Approvers, Config, DEFINITIONS, Definition, EXTRA_WEI
 
 use crate::time;
 
-/// The word that a value stands for; empty where it is a number.
+/// Returns the name of a choice's value; empty if the setting is numeric.
 #[must_use]
 pub fn choice(definition: &Definition, value: u64) -> String {
     let place = usize::try_from(value).unwrap_or(usize::MAX);
@@ -19,7 +19,7 @@ pub fn choice(definition: &Definition, value: u64) -> String {
         .map_or_else(String::new, |&word| word.to_owned())
 }
 
-/// A setting's value as people read it, with its unit: `3.6 s`.
+/// Formats a setting's value with its unit: `3.6 s`.
 #[must_use]
 pub fn setting_text(definition: &Definition, value: u64) -> String {
     match definition.unit {
@@ -53,7 +53,7 @@ fn witness(config: &Config) -> v1::Setting {
     }
 }
 
-/// A setting that another release stored.
+/// Converts an unknown setting that another release stored.
 fn unknown(name: &str, value: u64) -> v1::Setting {
     let is_rule = name.starts_with("approvals.");
     let (choice, effect) = match is_rule {
@@ -98,8 +98,8 @@ fn setting(name: &str, definition: &Definition, set: Option<u64>) -> v1::Setting
     }
 }
 
-/// Every setting with its value in force: those of this program, then what else is stored, then the former names of renamed
-/// ones. Ranges, defaults and descriptions are this program's.
+/// Converts all settings with their current values: known ones, then other stored ones, then the former names of
+/// renamed ones. Ranges, defaults and descriptions come from this release.
 #[must_use]
 pub fn config(config: &Config) -> v1::Config {
     let known = DEFINITIONS.iter().map(|definition| {

@@ -1,7 +1,7 @@
-//! Records of the state machine in the contract's form: what a node shows, and what a client makes of the canonical bytes
-//! of the audit trail to compare it with.
+//! Converts state machine records to API messages. Nodes use it for responses, and clients use it to verify audit
+//! records against their canonical bytes.
 //!
-//! Owns the one translation from [`statemachine`] to [`proto`]. Deliberately has no requests, no errors and no IO.
+//! This is the only translation from [`statemachine`] to [`proto`]. It must not contain requests, errors or IO.
 
 mod approval;
 mod audit;
@@ -32,7 +32,7 @@ pub use rebalance::{guardrail, peer_load, plan, plan_head, plan_state, rebalance
 pub use revocation::revocation;
 pub use shard::{shard, shard_status};
 
-/// Milliseconds since 1970 as a time.
+/// Converts milliseconds since 1970 to a timestamp.
 #[must_use]
 pub fn time(wall_ms: u64) -> Timestamp {
     let nanos = (wall_ms % 1000) * 1_000_000;
@@ -42,7 +42,7 @@ pub fn time(wall_ms: u64) -> Timestamp {
     }
 }
 
-/// A length of time.
+/// Converts milliseconds to a duration.
 #[must_use]
 pub fn duration(ms: u64) -> prost_types::Duration {
     let nanos = (ms % 1000) * 1_000_000;
@@ -61,7 +61,7 @@ pub fn checked_duration(given: prost_types::Duration) -> Option<std::time::Durat
     given.try_into().ok()
 }
 
-/// A signed point of the chain, with the certificate that it was signed under.
+/// Converts a signed checkpoint, and adds the signer's certificate.
 #[must_use]
 pub fn checkpoint(mesh: &MeshState, checkpoint: &Checkpoint) -> proto::v1::AuditCheckpoint {
     let certificate = mesh.certificate(checkpoint.certificate);
@@ -75,7 +75,7 @@ pub fn checkpoint(mesh: &MeshState, checkpoint: &Checkpoint) -> proto::v1::Audit
     }
 }
 
-/// What each cluster originated, as far as a state contains it.
+/// Returns, for each cluster, the last sequence originated by it that the state contains.
 #[must_use]
 pub fn version_vector(mesh: &MeshState) -> BTreeMap<String, u64> {
     mesh.version_vector()

@@ -7,7 +7,7 @@ use statemachine::record::{
 
 use crate::time;
 
-/// A namespace.
+/// Converts a namespace.
 #[must_use]
 pub fn namespace(namespace: &Namespace) -> v1::Namespace {
     let (spec, meta) = (&namespace.spec, &namespace.meta);
@@ -47,7 +47,7 @@ pub fn ownership(ownership: Ownership) -> v1::namespace::Ownership {
     }
 }
 
-/// How a shard goes from one owner to the next.
+/// Converts a hand-off mode.
 #[must_use]
 pub fn hand_off(hand_off: HandOff) -> v1::namespace::HandOff {
     match hand_off {
@@ -56,7 +56,7 @@ pub fn hand_off(hand_off: HandOff) -> v1::namespace::HandOff {
     }
 }
 
-/// The phase that a filter names; none where it names none.
+/// Converts a phase filter. Returns `None` if it is unspecified.
 #[must_use]
 pub fn namespace_phase(phase: v1::namespace::Phase) -> Option<NamespacePhase> {
     match phase {

@@ -5,7 +5,7 @@ use statemachine::record::{Operation, OperationKind, OperationState, Phase, Sele
 
 use crate::time;
 
-/// An operation.
+/// Converts an operation.
 #[must_use]
 pub fn operation(operation: &Operation) -> v1::Operation {
     let kind = match operation.kind {
@@ -92,7 +92,7 @@ fn operation_state(state: OperationState) -> v1::operation::State {
 }
 
 #[must_use]
-/// Whether an operation is in the state that a filter asks for; an unspecified one asks for none.
+/// Returns true if the operation matches a state filter. `Unspecified` matches all.
 pub fn is_in_state(operation: &Operation, wanted: v1::operation::State) -> bool {
     wanted == v1::operation::State::Unspecified || operation_state(operation.state) == wanted
 }

@@ -5,7 +5,7 @@ use statemachine::record::{Health, Peer, PeerStatus};
 
 use crate::time;
 
-/// A peer.
+/// Converts a peer.
 #[must_use]
 pub fn peer(peer: &Peer) -> v1::Peer {
     let status = match peer.status {
@@ -45,7 +45,7 @@ pub fn peer(peer: &Peer) -> v1::Peer {
     }
 }
 
-/// The status that a filter names; none where it names none.
+/// Converts a status filter. Returns `None` if it is unspecified.
 #[must_use]
 pub fn peer_status(status: v1::peer::Status) -> Option<PeerStatus> {
     match status {

@@ -5,7 +5,8 @@ use statemachine::record::{Cause, Move, MoveStep, Shard, ShardStatus};
 
 use crate::{hand_off, time};
 
-/// A shard. Its token's first half is the mesh's epoch when it changed last: whoever knows of a later one puts that in.
+/// Converts a shard. The token has the mesh epoch of the shard's last change; a caller that knows a later epoch must
+/// replace it.
 #[must_use]
 pub fn shard(shard: &Shard) -> v1::Shard {
     let meta = &shard.meta;
@@ -37,7 +38,7 @@ pub fn shard(shard: &Shard) -> v1::Shard {
     }
 }
 
-/// The status that a filter names; none where it names none.
+/// Converts a status filter. Returns `None` if it is unspecified.
 #[must_use]
 pub fn shard_status(status: v1::shard::Status) -> Option<ShardStatus> {
     match status {
