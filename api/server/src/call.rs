@@ -10,15 +10,15 @@ use crate::{Error, auth::Principal};
 
 /// The context of an RPC as a service receives it, in the request's extensions.
 pub(crate) struct Call {
-    /// As in logs, traces and the audit trail.
+    /// The id used in logs, traces and the audit trail.
     pub(crate) request_id: String,
-    /// Who asks.
+    /// The authenticated caller.
     pub(crate) principal: Arc<Principal>,
-    /// Whether the certificate counts that the caller's connection began with, where it began with one.
+    /// The trust status of the connection's client certificate, if it has one.
     pub(crate) standing: Option<Standing>,
     /// `h3`, `h2` or `h1`, as the caller's own connection negotiated it.
     pub(crate) transport: &'static str,
-    /// When the caller stops waiting.
+    /// The time at which the caller stops waiting.
     pub(crate) deadline: Instant,
     /// The time at which the request came in.
     pub(crate) received: Instant,
@@ -26,7 +26,7 @@ pub(crate) struct Call {
     pub(crate) received_wall_ms: u64,
     /// The RPC.
     pub(crate) method: &'static Method,
-    /// With a failover: the caller's secret credential, for the cluster that takes over to check.
+    /// For a failover: the caller's secret credential, which the cluster that takes over checks.
     pub(crate) credential: Option<Vec<u8>>,
 }
 
@@ -47,12 +47,12 @@ impl Call {
         }
     }
 
-    /// The call that a request belongs to.
+    /// Returns the context of a request.
     ///
     /// # Errors
-    /// A request that did not come through the pipeline, which only a fault of ours can bring about.
+    /// The request did not pass through the pipeline, which is a bug.
     pub(crate) fn of<T>(request: &tonic::Request<T>) -> Result<Arc<Self>, tonic::Status> {
         let found = request.extensions().get::<Arc<Self>>().cloned();
-        found.ok_or_else(|| Error::internal("a request without its context").into_status(""))
+        found.ok_or_else(|| Error::internal("the request has no call context").into_status(""))
     }
 }

@@ -1,62 +1,62 @@
-//! What an operator can set about the API.
+//! Configuration of the API server.
 
 use serde::{Deserialize, Serialize};
 
-/// Limits on what one caller can make a node do. All are enforced before any work is done.
+/// Limits on the resources that clients can use. All are enforced before any work is done.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Limits {
-    /// The largest request body, in bytes.
+    /// Maximum request body size, in bytes.
     pub body_bytes_max: usize,
-    /// The largest header block of a request, in bytes.
+    /// Maximum size of a request's header block, in bytes.
     pub header_bytes_max: u32,
-    /// The most headers of an HTTP/1.1 request.
+    /// Maximum number of headers in an HTTP/1.1 request.
     pub headers_max: usize,
-    /// The longest bearer token, in bytes.
+    /// Maximum bearer token length, in bytes.
     pub token_bytes_max: usize,
-    /// How much of a refused body is read and thrown away, so that the client sees the refusal.
+    /// Maximum number of bytes of a rejected body that are read and discarded, so that the client receives the error.
     pub drain_bytes_max: usize,
-    /// The most connections at once; further ones are closed at once.
+    /// Maximum number of open connections. Further ones are closed immediately.
     pub connections_max: usize,
-    /// The most connections of one address (of IPv6: one /64 network) that have not yet carried an authenticated
-    /// request; further ones are closed at once.
+    /// Maximum number of connections per address (per /64 network for IPv6) that have not yet sent an authenticated
+    /// request. Further ones are closed immediately.
     pub connections_per_address_anonymous_max: usize,
-    /// The most requests at once on one HTTP/2 or HTTP/3 connection.
+    /// Maximum number of concurrent requests on one HTTP/2 or HTTP/3 connection.
     pub streams_per_connection_max: u32,
-    /// The most requests of known callers at once on all connections, each until its answer is written; further ones
+    /// Maximum number of concurrent authenticated requests, each counted until its response is written. Further ones
     /// get `resource_exhausted`.
     pub requests_in_flight_max: usize,
-    /// The most requests at once of callers who have not proved who they are; counted apart.
+    /// Maximum number of concurrent unauthenticated requests, counted separately.
     pub requests_in_flight_anonymous_max: usize,
-    /// How much of `requests_in_flight_max`, `long_polls_max` and `watches_max` one principal may have, in percent; over it,
-    /// requests get `rate_limited`.
+    /// One principal's maximum share of `requests_in_flight_max`, `long_polls_max` and `watches_max`, in percent.
+    /// Further requests get `rate_limited`.
     pub principal_share_percent: u32,
     /// Size of each of two reserves on top of those three limits, in percent: one for all principals, one for admins.
     pub reserve_percent: u32,
     /// Signature checks per second and address on connections that have just sent a bad token. 0 means no limit.
     pub auth_retries_per_second_max: u32,
-    /// How many requests a second one principal may send to this node; no limit where 0. Over it, requests get
+    /// Maximum requests per second from one principal to this node; 0 means no limit. Further requests get
     /// `rate_limited`.
     pub requests_per_second_max: u64,
-    /// How many of them may come at once, after a rest.
+    /// Burst size of that rate limit.
     pub requests_burst_max: u32,
-    /// The most long polls at once, within the limit above.
+    /// Maximum number of concurrent long polls. They also count towards `requests_in_flight_max`.
     pub long_polls_max: usize,
-    /// Items on a page where the caller does not say.
+    /// Default page size.
     pub page_items_default: u32,
-    /// The most items on a page.
+    /// Maximum page size.
     pub page_items_max: u32,
-    /// How many lists are kept ready for their next page; others are read from history.
+    /// Maximum number of lists whose view is pinned for the next page. Other lists are read from history.
     pub pinned_lists_max: usize,
-    /// Memory for pages of shards as they were sent, for who asks the same again.
+    /// Size of the cache of encoded shard pages, in bytes.
     pub kept_pages_bytes_max: usize,
-    /// The most backups that are read at once.
+    /// Maximum number of concurrent backup downloads.
     pub backups_max: usize,
-    /// The most watches at once.
+    /// Maximum number of open watches.
     pub watches_max: usize,
-    /// Memory for what watches have not taken yet, all of them together; who needs more reads history.
+    /// Size of the backlog that all watches share, in bytes. A watch that falls behind it reads from history.
     pub watch_backlog_bytes_max: usize,
-    /// How many revisions a watch that had caught up may fall behind.
+    /// Maximum number of revisions that a watch may fall behind after it has caught up.
     pub watch_lag_revisions_max: u64,
 }
 
@@ -91,37 +91,37 @@ impl Default for Limits {
     }
 }
 
-/// How long things may take, in milliseconds.
+/// Timeouts, in milliseconds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Deadlines {
-    /// A request that states no deadline of its own.
+    /// Default request timeout.
     pub request_default_ms: u64,
-    /// The longest deadline that a request can state.
+    /// Maximum timeout that a request can set.
     pub request_max_ms: u64,
-    /// The longest long poll.
+    /// Maximum long poll timeout.
     pub long_poll_max_ms: u64,
-    /// A long poll that states no timeout.
+    /// Default long poll timeout.
     pub long_poll_default_ms: u64,
-    /// A connection on which nothing is under way.
+    /// Idle timeout of a connection.
     pub idle_ms: u64,
-    /// The same, for a connection that has not yet carried an authenticated request.
+    /// Idle timeout of a connection that has not yet sent an authenticated request.
     pub idle_anonymous_ms: u64,
-    /// For a client to take some more of an answer; a connection on which one does not move for this long is cut.
+    /// Write timeout. A connection is closed if a response makes no progress for this long.
     pub write_ms: u64,
-    /// Between two pings of an HTTP/2 connection.
+    /// Interval between HTTP/2 pings.
     pub ping_interval_ms: u64,
-    /// For the answer to a ping.
+    /// Timeout for the reply to a ping.
     pub ping_timeout_ms: u64,
-    /// Reading a refused body away.
+    /// Timeout for reading and discarding a rejected body.
     pub drain_ms: u64,
-    /// Connecting to the leader for a forwarded request.
+    /// Timeout for connecting to the leader to forward a request.
     pub forward_connect_ms: u64,
-    /// Requests that are under way when the server is stopped.
+    /// Grace period for requests in flight when the server stops.
     pub shutdown_ms: u64,
-    /// How long a list is kept ready for its next page.
+    /// Time for which a list's view stays pinned for the next page.
     pub pinned_list_ms: u64,
-    /// For a watch to take some more, where there is more.
+    /// Time for which a watch's client may leave pending messages unread.
     pub watch_stall_ms: u64,
 }
 
@@ -155,9 +155,9 @@ pub struct Config {
     pub limits: Limits,
     /// Deadlines.
     pub deadlines: Deadlines,
-    /// The port on which clients find HTTP/3; none where it is not served.
+    /// The port advertised for HTTP/3; `None` if HTTP/3 is not served.
     pub http3_port: Option<u16>,
-    /// The longest that a browser's session lasts, in seconds.
+    /// Maximum lifetime of a browser session, in seconds.
     pub session_max_s: u64,
 }
 

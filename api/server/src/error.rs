@@ -1,4 +1,4 @@
-//! Refusals, and the one place where they become gRPC statuses and problem documents.
+//! API errors, and their conversion to gRPC statuses and problem documents.
 
 mod membership;
 mod wire;
@@ -15,27 +15,27 @@ pub use self::membership::{RULES, removed_for_good};
 /// The domain of `google.rpc.ErrorInfo`.
 pub const DOMAIN: &str = "meshkit";
 
-/// Tells that an answer is a repetition of an earlier one.
+/// Header that marks a response as the replay of an earlier one.
 pub const REPLAYED: &str = "mesh-replayed";
-/// The code of a refusal, for callers that do not decode status details.
+/// Header with the error code, for clients that do not decode status details.
 pub const CODE: &str = "mesh-code";
 
-/// The hint of a failure that leaves open what became of a change.
+/// The hint for a failure after which the outcome of a change is unknown.
 const MAYBE_APPLIED: &str = "the request may have taken effect all the same: a retry with the same Idempotency-Key is \
                              safe, a retry without one may apply it twice";
 
-/// Why a request was refused: what a problem document says, free of any transport.
+/// The reason why a request was rejected: a problem document, independent of the transport.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Error {
     code: Code,
     problem: Box<Problem>,
     replayed: bool,
-    /// True if a change that failed so may have been applied, or may yet be.
+    /// True if the failed change may have been applied, or may still be.
     uncertain: bool,
 }
 
 impl Error {
-    /// A refusal with one of the general codes.
+    /// Creates an error with one of the general codes.
     #[must_use]
     pub fn new(code: Code, detail: impl Into<String>) -> Self {
         Self::named(code, code.as_str(), detail)
@@ -56,7 +56,7 @@ impl Error {
         }
     }
 
-    /// A failure that leaves open what became of the request.
+    /// Creates an error after which the outcome of the request is unknown.
     #[must_use]
     pub fn uncertain(code: Code, detail: impl Into<String>) -> Self {
         let mut error = Self::new(code, detail).hint(MAYBE_APPLIED);
@@ -64,14 +64,14 @@ impl Error {
         error
     }
 
-    /// Returns true if a change that failed so may have been applied, or may yet be.
+    /// Returns true if the failed change may have been applied, or may still be.
     #[must_use]
     pub fn is_uncertain(&self) -> bool {
         self.uncertain
     }
 
-    /// The failure of a change as its caller is told. If the change may have been applied, it is retryable only with an
-    /// idempotency key (`keyed`): without one, a retry may apply it twice.
+    /// Adds retry advice to the error of a change. If the change may have been applied, it is retryable only with an
+    /// idempotency key (`keyed`). Without one, a retry may apply it twice.
     #[must_use]
     pub fn of_change(mut self, keyed: bool) -> Self {
         if !self.uncertain {
@@ -87,7 +87,7 @@ impl Error {
         self
     }
 
-    /// A broken rule, by its own name, which is one of the contract's error pages; what was measured, and the limit.
+    /// Creates a rule violation with the measured value and the limit. `name` must have a page in `docs/errors`.
     #[must_use]
     pub fn rule(
         name: &'static str,
@@ -97,13 +97,13 @@ impl Error {
         Self::named(Code::Rule, name, detail).measured(measured, limit)
     }
 
-    /// Sets what was measured, and what it was held against.
+    /// Sets the measured value and the limit.
     #[must_use]
     pub fn measured(self, measured: impl Into<String>, limit: impl Into<String>) -> Self {
         self.with(|problem| (problem.measured, problem.limit) = (measured.into(), limit.into()))
     }
 
-    /// `pending_approval`: the request was taken and waits for a second person.
+    /// `pending_approval`: the request was accepted and waits for approval.
     #[must_use]
     pub fn pending_approval(approval: v1::Approval) -> Self {
         let v1::Approval {
@@ -120,11 +120,11 @@ impl Error {
             .with(|problem| problem.approval = Some(approval))
     }
 
-    /// What it means that a record exists which was to be replaced without its ETag.
+    /// Converts the error to `if_match_required`, for an attempt to replace a record without its ETag.
     #[must_use]
     pub fn if_match_required(self) -> Self {
         let current = self.problem.current_etag;
-        let detail = format!("the record exists; replacing it takes its ETag, which is {current}");
+        let detail = format!("the record exists; replacing it requires its ETag, which is {current}");
         Self::new(Code::IfMatchRequired, detail)
             .measured("no If-Match", format!("If-Match: \"{current}\""))
             .with(|problem| problem.current_etag = current)
@@ -161,7 +161,7 @@ impl Error {
         })
     }
 
-    /// `not_leader`, naming the leader where there is one.
+    /// `not_leader` with the leader's endpoint, or `unavailable` if no leader is known.
     #[must_use]
     pub fn not_leader(leader: Option<&raft::error::Leader>) -> Self {
         let Some(leader) = leader else {
@@ -175,20 +175,20 @@ impl Error {
         Self::new(Code::NotLeader, detail).with(|problem| {
             problem.hint = "send the request to the leader's endpoint. Most HTTP clients drop `Authorization` when they \
                             follow a redirect to another host or port: send it again, or send `Mesh-Route: forward` and \
-                            this node carries the request"
+                            this node forwards the request"
                 .to_owned();
             problem.leader = Some(problem::Leader { id: leader.node.0, api: endpoint(&leader.api) });
         })
     }
 
-    /// A fault of ours. The detail goes to the caller, so it names no secret.
+    /// An internal error. The client sees the detail, so it must not contain secrets.
     #[must_use]
     pub fn internal(detail: impl Into<String>) -> Self {
         Self::new(Code::Internal, detail)
             .with(|problem| problem.hint = "look for the request id in the node's log".to_owned())
     }
 
-    /// Changes the document.
+    /// Modifies the problem document.
     #[must_use]
     pub fn with(mut self, change: impl FnOnce(&mut Problem)) -> Self {
         change(&mut self.problem);
@@ -201,32 +201,32 @@ impl Error {
         self.with(|problem| problem.hint = hint.into())
     }
 
-    /// Marks the refusal as the repetition of an earlier one.
+    /// Marks the error as the replay of an earlier one.
     #[must_use]
     pub fn replayed(mut self) -> Self {
         self.replayed = true;
         self
     }
 
-    /// The kind of refusal.
+    /// Returns the kind of error.
     #[must_use]
     pub fn code(&self) -> Code {
         self.code
     }
 
-    /// The code as it is written; rules have names of their own.
+    /// Returns the error code, which for a rule violation is the rule's name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.problem.code
     }
 
-    /// The document.
+    /// Returns the problem document.
     #[must_use]
     pub fn problem(&self) -> &Problem {
         &self.problem
     }
 
-    /// Whether the same request may succeed later.
+    /// Returns true if the same request may succeed later.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         self.problem.retryable
@@ -241,10 +241,10 @@ impl std::fmt::Display for Error {
 
 impl std::error::Error for Error {}
 
-/// `https://host:port` of an API address that the cluster knows as `host:port`.
+/// Converts an API address from `host:port` to `https://host:port`.
 #[must_use]
 pub fn endpoint(address: &str) -> String {
-    // A node without a membership does not know where its leader is.
+    // The address is empty if this node has no membership yet.
     if address.is_empty() || address.contains("://") {
         address.to_owned()
     } else {
@@ -289,7 +289,7 @@ impl From<Rejection> for Error {
                 (problem.epoch, problem.unchanged) = (epoch.0, true);
             }
             Rejection::HandingOver { .. } => (problem.retry_after_ms, problem.unchanged) = (100, true),
-            // Detail, measure and hint say it all.
+            // The other rejections need no fields beyond detail, measure and hint.
             _ => {}
         }
         error
@@ -329,7 +329,7 @@ impl From<raft::error::Error> for Error {
             Raft::Compacted { oldest } => Self::new(Code::Compacted, text)
                 .with(|problem| problem.revision = oldest.0)
                 .hint(format!(
-                    "ask for revision {oldest} or a newer one; `mesh history show` tells what is kept"
+                    "ask for revision {oldest} or a newer one; `mesh history show` shows the retained range"
                 )),
             Raft::History(_) => Self::internal(text),
             Raft::Fatal(fatal) => Self::new(
@@ -394,7 +394,7 @@ mod tests {
             let error = Error::from(error);
             assert!(
                 error.is_retryable(),
-                "a read that failed so can be asked again: {error}"
+                "a failed read is retryable: {error}"
             );
             assert!(error.clone().of_change(true).is_retryable(), "{error}");
             let change = error.of_change(false);

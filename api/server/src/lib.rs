@@ -1,12 +1,15 @@
-//! Listeners, authentication, gRPC services and the REST that is derived from the contract.
+//! The API server: listeners, authentication, gRPC services, and REST derived from the contract.
 //!
-//! Owns everything between an accepted byte stream and consensus: HTTP, who the caller is and what they hold, limits
-//! and deadlines, the services, and the conversion of every refusal into a status or a problem document. Each RPC is
-//! implemented once, as a gRPC service; REST is transcoded from the contract's descriptors and calls the same
-//! services in process.
+//! This crate handles everything between an accepted byte stream and consensus: HTTP, authentication, authorisation,
+//! limits, deadlines, the services and error conversion. Each RPC is implemented once, as a gRPC service. REST is
+//! transcoded using the contract's descriptors, and calls the same services in process.
 //!
-//! Deliberately does not own: sockets and TLS (the node's [`raft::env::Listen`] and [`raft::env::Dial`]), loops that
-//! only a leader runs (see [`ports`]), rules of the domain (the state machine's), and the contract (`proto`).
+//! It must not contain:
+//!
+//! - sockets and TLS (the node's [`raft::env::Listen`] and [`raft::env::Dial`])
+//! - loops that only a leader runs (see [`ports`])
+//! - domain rules (the state machine)
+//! - the contract (`proto`)
 //!
 //! # Path of a request
 //!
@@ -28,8 +31,11 @@
 //!
 //! # Layers
 //!
-//! A module imports only modules that come after it in this list: `server`, `http`, `pipeline`, `services`, `watch`,
-//! `rest`, `mutate`, `core`, `read`, `call`, `auth`, `wire`, `limits`, `telemetry`, `ports`, `config`, `error`.
+//! A module imports only modules that come after it in the following order.
+//!
+//! Layers: `server`, `http`, `pipeline`, `services`, `watch`, `rest`, `mutate`, `core`, `read`, `call`, `auth`, `wire`,
+//! `limits`, `telemetry`, `ports`, `config`, `error`.
+//!
 //! State that several stages need is in `core`. Any other state belongs to the stage that uses it.
 
 pub mod auth;

@@ -1,4 +1,4 @@
-//! What the server needs of the rest of the node, apart from consensus.
+//! Interfaces through which the server uses the rest of the node, apart from consensus.
 
 mod replication;
 
@@ -25,21 +25,21 @@ pub use self::replication::{Assessment, FailoverTarget, LinkSender, Replication,
 
 /// Accepts QUIC connections, for HTTP/3. A node in a simulation has none.
 pub trait QuicListen: Send + 'static {
-    /// The next connection whose handshake is complete and whose protocol is HTTP/3. An error is about one connection
-    /// or a passing lack of resources. Dropping the future loses no connection that was not yet returned.
+    /// Returns the next HTTP/3 connection whose handshake is complete. An error concerns one connection, or a temporary
+    /// lack of resources. Dropping the future loses no connection.
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(quinn::Connection, ConnInfo)>>;
 
-    /// Takes no new connections. Those whose handshake is under way are still returned.
+    /// Stops accepting connections. Those whose handshake has begun are still returned.
     fn close(&mut self);
 }
 
-/// Takes note of requests by known callers that were refused before they became commands. The node's loops commit
-/// them to the audit trail in batches.
+/// Collects authenticated requests that were rejected before they became commands. The node's loops commit them to the
+/// audit trail in batches.
 pub trait Refusals: Send + Sync + 'static {
-    /// Takes one refusal. Must not block; may count instead of keep when there are too many.
+    /// Records one rejection. Must not block. If there are too many, it may only count them.
     fn note(&self, refusal: Refusal);
 
-    /// Takes one failed authentication. Must not block, and must not replicate it: the caller is unknown.
+    /// Records one failed authentication. Must not block, and must not replicate it, because the caller is unknown.
     fn note_auth_failure(&self, failure: AuthFailure);
 }
 
@@ -66,31 +66,32 @@ pub struct AuthFailure {
     pub transport: &'static str,
 }
 
-/// What this node hears of peers while it leads.
+/// The leader's record of peer heartbeats.
 pub trait Presence: Send + Sync + 'static {
-    /// Takes a heartbeat that came in at `received_ms` of mesh time. Leadership was confirmed since, and `known` is how the
-    /// state then had the peer. None while this node does not listen: it does not lead, or has only begun to.
+    /// Records a heartbeat received at `received_ms` of mesh time. The caller has confirmed leadership since then, and
+    /// `known` is the peer's state at that confirmation. Returns `None` if this node is not the leader or is not yet
+    /// tracking heartbeats.
     fn beat(&self, peer: &PeerId, known: Known, received_ms: u64, report: Report) -> Option<Beat>;
 
     /// Returns true if every lease of the peer has certainly expired at `now_ms` of mesh time.
     fn lease_expired(&self, peer: &PeerId, known: Known, now_ms: u64) -> bool;
 
-    /// What was heard of each of these peers, in their order.
+    /// Returns the last heartbeat of each of these peers, in the same order.
     fn heard(&self, peers: &[PeerId]) -> Vec<Option<Heard>>;
 
     /// Returns true if the peer owns shards and none of them can move to another peer.
     fn hand_over_is_stuck(&self, mesh: &MeshState, loads: &Loads, peer: &PeerId) -> bool;
 
-    /// Why none of the peers that stay is declared dead at the moment, if anything keeps this node from it.
+    /// Returns the mass silence, if one currently keeps this node from declaring undrained peers dead.
     fn mass_silence(&self) -> Option<MassSilence>;
 }
 
-/// What a heartbeat is answered with.
+/// The result of a heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Beat {
-    /// For how long the peer may serve, in ms from when it sent the heartbeat; 0: it may not.
+    /// The time for which the peer may serve, in ms from when it sent the heartbeat. If 0, it must not serve.
     pub lease_ms: u64,
-    /// When it is to send the next, in ms.
+    /// The delay until the next heartbeat, in ms.
     pub next_ms: u64,
 }
 
@@ -127,67 +128,65 @@ pub trait NodeFacts: Send + Sync + 'static {
     /// Alarms that this node raises at the moment.
     fn alarms(&self) -> Vec<Alarm>;
 
-    /// Whether what this node holds may be shown to anybody; otherwise what is wrong with it.
+    /// Checks that this node's state may be served to clients.
     ///
     /// # Errors
-    /// Its state is not what the others have, in one line.
+    /// A one-line description of how its state differs from that of the other nodes.
     fn serves(&self) -> Result<(), String> {
         Ok(())
     }
 
-    /// Whether the node takes client mutations now; otherwise why not. A node that is short of disk space says
-    /// `no_space` here.
+    /// Checks that the node accepts client mutations now. A node that is low on disk space returns [`Pause::NoSpace`].
     fn accepts_mutations(&self) -> Result<(), Pause>;
 
-    /// What ends first among the certificate of this node and those of the authorities that it trusts, as of the last
-    /// time that the files were read. None where the node has none, as in a simulation.
+    /// Returns the earliest expiry among this node's certificate and its trusted CAs, as of the last read of the files.
+    /// Returns `None` if the node has no certificate, as in a simulation.
     fn nearest_certificate_expiry(&self) -> Option<CertificateExpiry> {
         None
     }
 
-    /// Settings of this node that do not suit what it measures, in one line each.
+    /// Returns a one-line warning for each setting that does not suit this node's measurements.
     fn warnings(&self) -> Vec<String> {
         Vec::new()
     }
 
-    /// SHA-256 of the certificate of each authority that this node trusts, in hexadecimal digits. None where the node
-    /// has none, as in a simulation.
+    /// Returns the hex SHA-256 of each trusted CA certificate. Empty if the node has none, as in a simulation.
     fn authorities(&self) -> Vec<String> {
         Vec::new()
     }
 
-    /// What there is to look into and to turn on this node. None where there is nothing, as in a simulation.
+    /// Returns the node's diagnostics interface, or `None` if it has none, as in a simulation.
     fn inspect(&self) -> Option<Arc<dyn Inspect>> {
         None
     }
 }
 
-/// Looks into the running node, for whoever wants to know what is wrong with it.
+/// Diagnostics of the running node.
 pub trait Inspect: Send + Sync + 'static {
-    /// What only the node knows of itself, without keys and tokens: configuration, disk, certificates, log. Reads the
-    /// disk, so it blocks.
+    /// Returns the node's configuration, disk, certificate and log reports, without keys and tokens. Blocks on disk
+    /// reads.
     fn sections(&self) -> Vec<Section>;
 
-    /// Logs by another filter for a while, or goes back to the configured one at once. Answers what is in force then.
+    /// Sets a temporary log filter, or restores the configured one if `change` is `None`. Returns the resulting filter.
     ///
     /// # Errors
-    /// What is wrong with the filter; everything then stays as it was.
+    /// The filter is invalid. The current one stays in effect.
     fn log_level(&self, change: Option<(&str, Duration)>) -> Result<LogLevel, String>;
 }
 
-/// One part of what a node says of itself.
+/// One section of a node report.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Section {
     /// A file name.
     pub name: &'static str,
-    /// What it holds.
+    /// The content.
     pub text: String,
-    /// Whether there would be more.
+    /// True if the text was truncated.
     pub truncated: bool,
 }
 
 impl Section {
-    /// The first `bytes_max` bytes of a text, at most.
+    /// Creates a section from at most the first `bytes_max` bytes of a text.
     pub fn head(name: &'static str, mut text: String, bytes_max: usize) -> Self {
         let truncated = text.len() > bytes_max;
         if truncated {
@@ -196,7 +195,7 @@ impl Section {
         Self { name, text, truncated }
     }
 
-    /// The last `bytes_max` bytes of a text, at most, from the beginning of a line on.
+    /// Creates a section from at most the last `bytes_max` bytes of a text, starting at a line boundary.
     pub fn tail(name: &'static str, text: String, bytes_max: usize) -> Self {
         if text.len() <= bytes_max {
             let truncated = false;
@@ -212,48 +211,48 @@ impl Section {
     }
 }
 
-/// How much a node logs.
+/// A node's log filter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogLevel {
     /// The filter in force.
     pub filter: String,
-    /// What it goes back to, and when; none where the filter is the configured one.
+    /// The configured filter and the time at which it is restored; `None` if it is already active.
     pub until: Option<(String, SystemTime)>,
 }
 
-/// When a certificate ends.
+/// A certificate's expiry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertificateExpiry {
     /// `node` for the node's own, `ca` for an authority's.
     pub of: &'static str,
     /// The first 16 hexadecimal digits of its SHA-256 fingerprint.
     pub fingerprint: String,
-    /// The last second that counts, since 1970.
+    /// The last valid second, since 1970.
     pub not_after_s: u64,
 }
 
-/// Something about this node that somebody has to see to.
+/// A problem of this node that needs an operator's attention.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Alarm {
     /// `NOSPACE`, `CLOCK`, `CORRUPT`, `CERTIFICATE` and so on.
     pub name: String,
-    /// What was seen, for people.
+    /// A human-readable description.
     pub detail: String,
 }
 
-/// Why a node takes no client mutations.
+/// The reason why a node rejects client mutations.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Pause {
     /// Its disk is nearly full.
     NoSpace {
-        /// What was measured, for people.
+        /// The measured value, in human-readable form.
         measured: String,
-        /// The mark that it passed.
+        /// The threshold that was crossed.
         limit: String,
     },
-    /// It leads, and no majority of the voters agrees on the state.
+    /// It is the leader, and no majority of the voters agrees on the state.
     Divided {
-        /// Who has what.
+        /// A description of each node's state.
         detail: String,
     },
     /// It is stopping.

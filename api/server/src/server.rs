@@ -23,31 +23,31 @@ use crate::{
     watch::Hub as WatchHub,
 };
 
-/// What a server is made of.
+/// The dependencies and configuration of a server.
 pub struct Parts {
     /// The cluster that this node is a member of.
     pub cluster: ClusterId,
     /// Consensus.
     pub handle: raft::Handle,
-    /// Who callers are.
+    /// Authenticates callers.
     pub auth: Arc<Authenticator>,
     /// The node's clocks.
     pub clock: Arc<dyn Clock>,
     /// Connects to the leader's API for forwarded requests.
     pub dial: Arc<dyn Dial>,
-    /// Takes note of refused callers.
+    /// Records rejected requests for the audit trail.
     pub refusals: Arc<dyn Refusals>,
     /// Facts about this node.
     pub facts: Arc<dyn NodeFacts>,
-    /// What this node hears of peers.
+    /// The record of peer heartbeats.
     pub presence: Arc<dyn Presence>,
     /// The planner and the load estimates.
     pub rebalancer: Arc<dyn Rebalancer>,
     /// Replication and failover.
     pub replication: Arc<dyn Replication>,
-    /// Where metrics are registered, and what `/metrics` shows.
+    /// The metrics registry that `/metrics` serves.
     pub registry: Shared,
-    /// Where reads of history run.
+    /// The threads on which history reads run.
     pub threads: raft::Threads,
     /// Limits and deadlines.
     pub config: Config,
@@ -61,11 +61,11 @@ pub struct Server {
 }
 
 impl Server {
-    /// Builds a server that does not listen yet. When `stop` is cancelled, it takes no new requests and finishes those under way.
-    /// Requests that are not done by the shutdown deadline are answered with an error that says so.
+    /// Builds a server that does not listen yet. When `stop` is cancelled, it accepts no new requests and finishes
+    /// those in flight. Requests still running at the shutdown deadline get an error.
     ///
     /// # Errors
-    /// The embedded descriptors do not decode, which only a broken build can bring about.
+    /// The embedded descriptors do not decode, which means that the build is broken.
     pub fn new(parts: Parts, stop: CancellationToken) -> Result<Self, tonic_reflection::server::Error> {
         let Parts {
             cluster,
@@ -85,13 +85,13 @@ impl Server {
         let metrics = Metrics::register(&mut registry.lock());
         let (limits, deadlines) = (&config.limits, &config.deadlines);
         let operations = Arc::new(OperationHub::default());
-        // Before the view that the hub begins at, so that nothing falls in between.
+        // Subscribes before taking the hub's initial view, so that no unit is missed.
         let units = handle.units();
         let backlog_bytes_max = limits.watch_backlog_bytes_max;
         let watches = WatchHub::new(&handle.view(), backlog_bytes_max, metrics.watch_lag.clone());
         let watches = Arc::new(watches);
         tokio::spawn(Arc::clone(&operations).run(handle.units(), stop.clone()));
-        let over = cancel_after(stop.clone(), Duration::from_millis(deadlines.shutdown_ms));
+        let aborted = cancel_after(stop.clone(), Duration::from_millis(deadlines.shutdown_ms));
         let history = History::new(threads, metrics.panics.clone());
         let pin_for = Duration::from_millis(deadlines.pinned_list_ms);
         let core = Core {
@@ -112,7 +112,7 @@ impl Server {
             permits: PermitPools::new(limits),
             backups: Arc::new(Semaphore::new(limits.backups_max)),
             stop: stop.clone(),
-            over,
+            aborted,
             handle,
             config,
         };
@@ -124,15 +124,15 @@ impl Server {
         Ok(Self { core, acceptor })
     }
 
-    /// Answers at once whatever is still under way. For a node that has less time than the shutdown deadline.
+    /// Aborts all requests in flight with an error. For a node that cannot wait for the shutdown deadline.
     pub fn give_up(&self) {
-        self.core.over.cancel();
+        self.core.aborted.cancel();
     }
 
-    /// Serves a listener until the server stops; then lets what is under way end, within the shutdown deadline.
+    /// Serves a listener until the server stops, then lets requests in flight finish within the shutdown deadline.
     ///
-    /// The future is boxed so that what connections need is compiled here: the body of a plain one is compiled by whoever
-    /// awaits it.
+    /// The future is boxed so that the connection code is compiled in this crate. An unboxed future is compiled in the
+    /// crate that awaits it.
     pub fn serve(&self, listen: Box<dyn Listen>) -> BoxFuture<'_, ()> {
         Box::pin(self.acceptor.run(TcpListener::new(listen, &self.core.config)))
     }

@@ -1,4 +1,4 @@
-//! What the names in client certificates stand for: `[[auth.binding]]` of the node's configuration.
+//! Maps the names in client certificates to subjects and scopes: `[[auth.binding]]` of the node's configuration.
 
 use std::sync::Arc;
 
@@ -10,53 +10,52 @@ use super::{Principal, Proof, grant::Grant};
 /// One binding of certificates to a subject.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Binding {
-    /// The SPIFFE id, beginning with `spiffe://<this mesh>/`. A segment that is `*` stands for exactly one segment,
-    /// whichever, that is not empty: `spiffe://mesh-1/client/*`.
+    /// The SPIFFE id, beginning with `spiffe://<this mesh>/`. A `*` segment matches exactly one non-empty segment:
+    /// `spiffe://mesh-1/client/*`.
     pub matches: String,
-    /// The subject that they stand for; the SPIFFE id itself where empty.
+    /// The subject of matching certificates. If empty, the SPIFFE id itself.
     pub subject: String,
-    /// Scopes by name: `mesh.read`. With `mesh.peer` the subject has to be a peer's name, so `matches` is
-    /// `spiffe://<this mesh>/peer/<id or *>` where `subject` is empty.
+    /// Scopes by name: `mesh.read`. With `mesh.peer` the subject must name a peer, so an empty `subject` requires
+    /// `matches` to be `spiffe://<this mesh>/peer/<id or *>`.
     pub scopes: Vec<String>,
 }
 
 impl Binding {
-    /// Whether `matches` could be a pattern in the configuration of a node of this mesh.
+    /// Checks that `matches` is a valid pattern for this mesh.
     ///
     /// # Errors
-    /// What is wrong with it, for people.
+    /// A description of the problem.
     pub fn check_pattern(mesh: &str, matches: &str) -> Result<(), String> {
         segments(mesh, matches).map(drop)
     }
 }
 
-/// Why a binding makes no sense.
+/// An invalid binding.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("binding of `{matches}`: {why}")]
 pub struct InvalidBinding {
-    /// The binding.
+    /// The binding's pattern.
     pub matches: String,
-    /// What is wrong with it.
+    /// A description of the problem.
     pub why: String,
 }
 
-/// One segment of a pattern. What is written out goes before what stands for anything.
+/// One segment of a pattern. Literals sort before wildcards.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Segment {
     Exactly(String),
     Any,
 }
 
-/// One binding, taken apart.
+/// A parsed binding.
 struct Pattern {
     segments: Vec<Segment>,
-    /// Empty: the name that matched.
+    /// If empty, the matched name is the subject.
     subject: String,
     scopes: Vec<Scope>,
 }
 
-/// All bindings, ready to be looked up. Where several match, that counts which is the first to write out a segment
-/// where the other has `*`.
+/// All bindings, sorted for lookup. If several match, the one with a literal at the first differing segment wins.
 pub(super) struct Bindings {
     mesh: MeshId,
     patterns: Vec<Pattern>,
@@ -76,9 +75,9 @@ impl Bindings {
                 scopes: scopes(&binding.scopes).map_err(wrong)?,
             };
             if patterns.iter().any(|other| other.segments == pattern.segments) {
-                return Err(wrong("is there twice".to_owned()));
+                return Err(wrong("is configured twice".to_owned()));
             }
-            // Of whatever it matches, since a `*` stands for an id that could be one.
+            // Validates the scopes with a sample subject, since a `*` can match a valid id.
             let example = match binding.subject.as_str() {
                 "" => binding.matches.replace('*', "id"),
                 subject => subject.to_owned(),
@@ -86,7 +85,7 @@ impl Bindings {
             Grant::of(mesh, &example, pattern.scopes.iter().copied()).map_err(wrong)?;
             patterns.push(pattern);
         }
-        // Of two that match the same name, the order of their segments decides, from the left.
+        // If two patterns match a name, their segments decide, from the left.
         patterns.sort_by(|a, b| a.segments.cmp(&b.segments));
         Ok(Self {
             mesh: mesh.clone(),
@@ -94,10 +93,11 @@ impl Bindings {
         })
     }
 
-    /// The caller that a certificate's name stands for, until the certificate ends; none where no binding is of it.
+    /// Returns the principal for a certificate's name, valid until the certificate expires. Returns `None` if no
+    /// binding matches.
     ///
     /// # Errors
-    /// It is bound as a peer's, and is no peer's name.
+    /// The binding grants `mesh.peer` or `mesh.join`, but the subject names no peer or service.
     pub(super) fn principal(
         &self,
         uri: &str,
@@ -141,18 +141,18 @@ fn prefix(mesh: &str) -> String {
     format!("spiffe://{mesh}/")
 }
 
-/// The segments of a pattern after the mesh.
+/// Parses the segments of a pattern that follow the mesh.
 fn segments(mesh: &str, matches: &str) -> Result<Vec<Segment>, String> {
     let prefix = prefix(mesh);
     let path = matches
         .strip_prefix(&prefix)
-        .ok_or_else(|| format!("must begin with `{prefix}`: certificates of other meshes are strangers here"))?;
+        .ok_or_else(|| format!("must begin with `{prefix}`: certificates of other meshes are not accepted"))?;
     path.split('/')
         .map(|segment| match segment {
             "" => Err("has an empty segment, which no certificate's name has".to_owned()),
             "*" => Ok(Segment::Any),
             partly if partly.contains('*') => Err(format!(
-                "`*` stands for one whole segment, and `{partly}` has it beside other text"
+                "`*` must be a whole segment, but `{partly}` combines it with other text"
             )),
             exactly => Ok(Segment::Exactly(exactly.to_owned())),
         })
@@ -160,6 +160,6 @@ fn segments(mesh: &str, matches: &str) -> Result<Vec<Segment>, String> {
 }
 
 fn scopes(names: &[String]) -> Result<Vec<Scope>, String> {
-    let named = |name: &String| Scope::parse(name).ok_or_else(|| format!("`{name}` is no scope"));
+    let named = |name: &String| Scope::parse(name).ok_or_else(|| format!("`{name}` is not a scope"));
     names.iter().map(named).collect()
 }

@@ -1,13 +1,13 @@
-//! Requests that a browser sends on behalf of a page of another site. A browser shows its user's client certificate to
-//! whoever asks, without asking the user, so a certificate alone does not show that a mutation is wanted.
+//! Rejects cross-site browser requests. A browser sends its client certificate for any page without asking the user. So
+//! a certificate alone does not prove that the user wants a mutation.
 
 use http::{HeaderMap, Uri, header, request::Parts as Head, uri::Authority};
 
 use super::Proof;
 use crate::Error;
 
-/// Refuses a request that another site's page had a browser send. Callers that are no browsers send neither of the
-/// headers that this goes by; a token is never sent without the page's own doing.
+/// Rejects a request that a browser sent for another site's page. Other clients send neither of the checked headers.
+/// Requests with a token pass, because a browser never adds one on its own.
 ///
 /// # Errors
 /// `invalid_argument`, naming the header.
@@ -17,7 +17,7 @@ pub(crate) fn check(proof: Proof, head: &Head) -> Result<(), Error> {
         Proof::Certificate | Proof::Loopback | Proof::Session => {}
     }
     let foreign = |field: &str, what: &str| {
-        let detail = format!("no token came with it, and `{field}` says that {what} had a browser send it");
+        let detail = format!("cannot accept a browser request without a token: `{field}` shows that it came from {what}");
         Err(Error::invalid(field, detail).hint("send the request from outside of a browser, or with a token"))
     };
     for site in head.headers.get_all("sec-fetch-site") {
@@ -26,27 +26,27 @@ pub(crate) fn check(proof: Proof, head: &Head) -> Result<(), Error> {
             _ => return foreign("Sec-Fetch-Site", "another site"),
         }
     }
-    let own = own(&head.uri, &head.headers);
+    let own_origin = own_origin(&head.uri, &head.headers);
     for origin in head.headers.get_all(header::ORIGIN) {
         let origin = origin.to_str().ok().and_then(|origin| origin.parse::<Uri>().ok());
         let origin = origin.as_ref().and_then(|origin| {
             let usual = if origin.scheme_str() == Some("http") { 80 } else { 443 };
-            place(origin.authority()?, usual)
+            host_and_port(origin.authority()?, usual)
         });
-        if origin.is_none() || origin != own {
-            return foreign("Origin", "a page from elsewhere");
+        if origin.is_none() || origin != own_origin {
+            return foreign("Origin", "another origin");
         }
     }
     Ok(())
 }
 
-/// Where the caller believes to be sending to.
-fn own(uri: &Uri, headers: &HeaderMap) -> Option<(String, u16)> {
+/// Returns the host and port that the client addressed.
+fn own_origin(uri: &Uri, headers: &HeaderMap) -> Option<(String, u16)> {
     let host = || headers.get(header::HOST)?.to_str().ok()?.parse::<Authority>().ok();
-    place(&uri.authority().cloned().or_else(host)?, 443)
+    host_and_port(&uri.authority().cloned().or_else(host)?, 443)
 }
 
-fn place(authority: &Authority, usual_port: u16) -> Option<(String, u16)> {
+fn host_and_port(authority: &Authority, usual_port: u16) -> Option<(String, u16)> {
     let host = authority.host().to_ascii_lowercase();
     (!host.is_empty()).then(|| (host, authority.port_u16().unwrap_or(usual_port)))
 }
@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_own_origin_is_let_through() {
+    fn only_same_origin_requests_are_accepted() {
         let host = ("host", "Api:7401");
         for (good, header) in [
             (true, host),

@@ -64,7 +64,7 @@ impl TokenCache {
             tokens.retain(|_, principal| is_current(principal, now_s));
         }
         if tokens.len() >= TOKENS_MAX {
-            // All still good: start again rather than choose.
+            // No entry has expired. Clearing the cache avoids an eviction policy.
             tokens.clear();
         }
         tokens.insert(token.into(), Arc::clone(principal));

@@ -1,7 +1,7 @@
-//! The credential of a caller whose request another member has forwarded: this node judges it itself.
+//! The caller's credential in a forwarded request, which the receiving node verifies itself.
 //!
-//! Tokens and cookies stay in the request as they came. A client's certificate was shown in a handshake with the other member,
-//! so that member adds the chain in a header.
+//! Tokens and cookies stay in the request unchanged. Only the forwarding member sees a client certificate, in the TLS
+//! handshake, so it adds the chain in a header.
 
 use std::sync::Arc;
 
@@ -19,10 +19,10 @@ pub(crate) const CERTIFICATE: &str = "mesh-forwarded-certificate";
 /// The prefix of a [`credential`] that is a certificate chain.
 const CERTIFICATE_SCHEME: &[u8] = b"Certificate ";
 
-/// The longest chain.
+/// Maximum number of certificates in a chain.
 const CHAIN_MAX: usize = 8;
 
-/// Judges certificates of clients that are not connected to this node.
+/// Verifies certificates of clients that are connected to another node.
 pub trait ClientCertificates: Send + Sync + 'static {
     /// Returns true if a trusted authority signed the chain, its leaf names `uri`, and it is valid now.
     fn trusts(&self, uri: &str, chain: &[Vec<u8>]) -> bool;
@@ -33,8 +33,8 @@ pub trait ClientCertificates: Send + Sync + 'static {
 
 /// Returns true if a request with this proof may be forwarded between clusters.
 ///
-/// A certificate chain is public, so it is worth only the forwarding node's word. A cluster cannot check that a node of
-/// another cluster is still a member there. Tokens and sessions are secrets of the caller.
+/// A certificate chain is public, so it proves nothing unless the forwarding node is trusted. A cluster cannot check
+/// that a node of another cluster is still a member there. Tokens and sessions are secrets of the caller.
 pub(crate) fn crosses_clusters(proof: Proof) -> bool {
     match proof {
         Proof::Jwt | Proof::Session | Proof::PeerSecret => true,
@@ -42,7 +42,7 @@ pub(crate) fn crosses_clusters(proof: Proof) -> bool {
     }
 }
 
-/// The header's value for a client's certificate. None where no header can carry it.
+/// Encodes a client's certificate as the header's value. Returns `None` if the result is not a valid header value.
 pub(crate) fn encode(identity: &PeerIdentity) -> Option<HeaderValue> {
     let chain = std::iter::once(&identity.certificate).chain(&identity.intermediates);
     let chain = chain.filter(|certificate| !certificate.is_empty());
@@ -69,22 +69,22 @@ fn decode(value: &[u8]) -> Option<(String, Vec<Vec<u8>>)> {
 }
 
 impl Authenticator {
-    /// The caller of a forwarded request, by what came with it. `said` is what the forwarding member made of it. A session is
-    /// not known here.
+    /// Verifies the credential of a forwarded request, and returns its principal. `claimed` is the principal that the
+    /// forwarding member reported. Sessions are not handled here.
     ///
     /// # Errors
     /// As [`Authenticator::principal`].
-    pub(crate) fn carried(&self, said: &Principal, headers: &HeaderMap, now_s: u64) -> Result<Arc<Principal>, Error> {
+    pub(crate) fn carried(&self, claimed: &Principal, headers: &HeaderMap, now_s: u64) -> Result<Arc<Principal>, Error> {
         let rules = self.rules.load();
         let missing = || unauthenticated("the forwarding node sent no credential of the caller");
-        match said.proof {
+        match claimed.proof {
             Proof::Jwt => {
                 let token = headers.get(header::AUTHORIZATION).ok_or_else(missing)?;
                 rules.bearer(token.as_bytes(), now_s)
             }
             Proof::Certificate => {
                 let chain = headers.get(CERTIFICATE).ok_or_else(missing)?;
-                self.carried_certificate(chain.as_bytes(), said.expires_s, now_s)
+                self.carried_certificate(chain.as_bytes(), claimed.expires_s, now_s)
             }
             Proof::Loopback => rules.loopback.clone().ok_or_else(missing),
             Proof::Session | Proof::PeerSecret => Err(missing()),
@@ -106,7 +106,7 @@ impl Authenticator {
 
     fn carried_certificate(&self, value: &[u8], expires_s: Option<u64>, now_s: u64) -> Result<Arc<Principal>, Error> {
         let (uri, chain) = decode(value).ok_or_else(|| unauthenticated("cannot decode the caller's certificate"))?;
-        // Simulated clients have none.
+        // Simulated clients have no certificate chain.
         let trusted = self
             .clients
             .get()
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn chains_come_back_as_they_were() {
+    fn certificate_chain_round_trips() {
         let identity = PeerIdentity {
             certificate: Bytes::from_static(b"leaf"),
             intermediates: vec![Bytes::from_static(b"one"), Bytes::from_static(b"two")],

@@ -1,49 +1,48 @@
-//! What an operator says about authentication, with key files already read.
+//! Authentication configuration, with key files already read.
 
 use super::Binding;
 
-/// What callers are known by.
+/// The accepted kinds of credentials.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AuthConfig {
-    /// Tokens; absent where none are accepted.
+    /// Token settings; `None` if tokens are not accepted.
     pub jwt: Option<JwtConfig>,
-    /// What certificates' names stand for.
+    /// Bindings of certificate names to subjects and scopes.
     pub bindings: Vec<Binding>,
-    /// Whether a plaintext connection from this machine may do everything without a credential. For development.
+    /// If true, plaintext connections from this machine are admins without a credential. For development.
     pub loopback_admin: bool,
-    /// The longest token, in bytes.
+    /// Maximum token length, in bytes.
     pub token_bytes_max: usize,
 }
 
-/// Who signs tokens.
+/// The token issuer and its keys.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct JwtConfig {
-    /// The `iss` that a token has to have.
+    /// The required `iss` claim.
     pub issuer: String,
-    /// Contents of public key files, PEM: Ed25519, P-256 or RSA, one or more in each. Each with the name that errors
-    /// call it by.
+    /// Public key files as (name for error messages, PEM contents). Each holds one or more Ed25519, P-256 or RSA keys.
     pub pem_keys: Vec<(String, Vec<u8>)>,
-    /// Contents of a JWKS file, with the name that errors call it by.
+    /// A JWKS file as (name for error messages, contents).
     pub jwks: Option<(String, Vec<u8>)>,
-    /// How far the signer's clock may be off, in seconds.
+    /// Allowed skew of the issuer's clock, in seconds.
     pub leeway_s: u64,
 }
 
-/// Why an authentication configuration cannot be used.
+/// An invalid authentication configuration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidAuth {
-    /// A key file is not what it should be.
+    /// A key file is invalid.
     #[error("{file}: {why}")]
     Key {
         /// The file.
         file: String,
-        /// What is wrong with it.
+        /// A description of the problem.
         why: String,
     },
-    /// Tokens are accepted, but nothing says from whom.
+    /// Tokens are enabled, but the issuer or the keys are missing.
     #[error("tokens need an issuer and at least one public key")]
     NoKeys,
-    /// A binding makes no sense.
+    /// A binding is invalid.
     #[error(transparent)]
     Binding(#[from] super::InvalidBinding),
 }

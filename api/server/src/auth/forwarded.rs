@@ -1,7 +1,7 @@
-//! The one header in which a node tells the leader on whose behalf it carries a request.
+//! The header in which a forwarding node identifies the original caller to the leader.
 //!
-//! Accepted only from a current member of this cluster, or from a node of another enrolled cluster. From any other sender
-//! the header is dropped, and the sender's own credential counts.
+//! It is accepted only from a current member of this cluster, or from a node of another enrolled cluster. From any
+//! other sender the header is dropped, and the sender's own credential applies.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -17,10 +17,10 @@ use crate::wire::critical;
 /// The header.
 pub(crate) const HEADER: &str = "mesh-forwarded";
 
-/// The longest value that is read, in bytes.
+/// Maximum length of the header's value, in bytes.
 const VALUE_BYTES_MAX: usize = 4096;
 
-/// A caller, as the node that it spoke to knows it.
+/// The original caller, as identified by the node that received the request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Forwarded {
     pub(crate) principal: Arc<Principal>,
@@ -29,10 +29,10 @@ pub(crate) struct Forwarded {
     pub(crate) address: SocketAddr,
 }
 
-/// Content of the header. Members are added and never removed, since followers of one release speak to leaders of
-/// another: see [`critical::read`].
+/// Content of the header. Fields may be added but never removed, because follower and leader may run different
+/// releases: see [`critical::read`].
 #[derive(Serialize, Deserialize)]
-struct Form<'a> {
+struct HeaderFields<'a> {
     subject: std::borrow::Cow<'a, str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     scope: Option<std::borrow::Cow<'a, str>>,
@@ -48,9 +48,9 @@ struct Form<'a> {
 }
 
 impl Forwarded {
-    /// The header's value. None only for a subject that no header can carry, which base64 rules out.
+    /// Encodes the header's value. Base64 is always a valid value, so `None` does not occur in practice.
     pub(crate) fn encode(&self) -> Option<HeaderValue> {
-        let form = Form {
+        let form = HeaderFields {
             subject: self.principal.subject.as_str().into(),
             scope: self.principal.scope.map(|scope| scope.as_str().into()),
             peer: self.principal.peer.as_ref().map(|peer| peer.as_str().into()),
@@ -64,14 +64,14 @@ impl Forwarded {
         HeaderValue::try_from(BASE64_URL_SAFE_NO_PAD.encode(json)).ok()
     }
 
-    /// Reads the header's value. None where it is not what a node writes, or holds what this release has to understand and
-    /// does not know.
+    /// Decodes the header's value. Returns `None` if it is malformed or has a critical field that this release does not
+    /// know.
     pub(crate) fn decode(value: &HeaderValue) -> Option<Self> {
         if value.len() > VALUE_BYTES_MAX {
             return None;
         }
         let json = BASE64_URL_SAFE_NO_PAD.decode(value.as_bytes()).ok()?;
-        let form: Form<'_> = critical::read(&json).ok()?;
+        let form: HeaderFields<'_> = critical::read(&json).ok()?;
         let scope = match &form.scope {
             Some(name) => Some(Scope::parse(name)?),
             None => None,

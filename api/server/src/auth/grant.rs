@@ -1,4 +1,4 @@
-//! What a credential's list of scopes comes to, for the subject that it names.
+//! Resolves a credential's scopes and subject to permissions.
 
 use proto::methods::{Method, Scope};
 use statemachine::{MeshId, PeerId, ServiceId, record::Namespace};
@@ -53,19 +53,19 @@ impl<'a> From<&'a Principal> for PermitHolder<'a> {
     }
 }
 
-/// What a caller is granted.
+/// A caller's permissions.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Grant {
-    /// The highest scope of those that include lower ones.
+    /// The highest hierarchical scope.
     pub(super) scope: Option<Scope>,
-    /// The peer that the caller is.
+    /// The caller's peer id.
     pub(super) peer: Option<PeerId>,
     /// The service that the caller may join.
     pub(super) service: Option<ServiceId>,
 }
 
 impl Grant {
-    /// Of these scopes, for this subject.
+    /// Resolves the scopes for a subject.
     ///
     /// # Errors
     /// The scopes include `mesh.peer` or `mesh.join`, but the subject names no peer or service of this mesh.

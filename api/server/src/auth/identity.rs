@@ -1,4 +1,4 @@
-//! The names that this mesh writes into certificates.
+//! Parses the SPIFFE ids in this mesh's certificates.
 
 use statemachine::{ClusterId, MeshId, NodeId, PeerId, ServiceId};
 
@@ -13,7 +13,7 @@ pub struct NodeIdentity {
     pub node: NodeId,
 }
 
-/// Reads `spiffe://<mesh>/cluster/<c>/node/<n>`. Every other name, also one that is merely close, is none.
+/// Parses `spiffe://<mesh>/cluster/<c>/node/<n>`. Returns `None` unless the name has exactly this form.
 #[must_use]
 pub fn node_identity(uri: &str) -> Option<NodeIdentity> {
     let mut parts = uri.strip_prefix("spiffe://")?.split('/');
@@ -35,7 +35,7 @@ pub fn node_identity(uri: &str) -> Option<NodeIdentity> {
     })
 }
 
-/// Reads `spiffe://<mesh>/peer/<id>`, of this mesh alone. Every other name is no peer's.
+/// Parses `spiffe://<mesh>/peer/<id>` for this mesh.
 #[must_use]
 pub fn peer_identity(mesh: &MeshId, uri: &str) -> Option<PeerId> {
     let path = uri.strip_prefix("spiffe://")?.strip_prefix(mesh.as_str())?;

@@ -1,7 +1,7 @@
 //! Keys of a JWKS file (RFC 7517).
 //!
-//! Identity providers publish keys of several kinds and uses in one set. A key that cannot verify tokens here is ignored,
-//! as RFC 7517 §5 asks: otherwise a rotation there would lock every caller out.
+//! Identity providers publish keys of several kinds and uses in one set. A key that cannot verify tokens here is
+//! ignored, as RFC 7517 §5 recommends. Otherwise a key rotation at the provider could lock out every caller.
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use jsonwebtoken::{Algorithm, DecodingKey};
@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::jwt::{Key, algorithm_of};
 
-/// Sizes of RSA keys that signatures are verified with, in bits.
+/// Supported RSA key sizes, in bits.
 const RSA_BITS: std::ops::RangeInclusive<usize> = 2048..=8192;
 /// Length of a coordinate of P-256, and of an Ed25519 key, in bytes.
 const POINT_BYTES: usize = 32;
@@ -46,12 +46,12 @@ struct Jwk {
 /// Reads a JWKS file.
 ///
 /// # Errors
-/// It is no JWK set, or none of its keys can be used; says why of each.
+/// The file is not a JWK set, or has no usable key. The error gives the reason for each key.
 pub(super) fn read(file: &[u8]) -> Result<KeySet, String> {
     let text = api_input::text::decode(file).map_err(|error| error.to_string())?;
     let value: Value = serde_json::from_str(&text).map_err(|error| format!("not JSON: {error}"))?;
     if value.get("keys").is_none() && value.get("kty").is_some() {
-        return Err("one key, and no set of keys: write it as `{\"keys\": [ … ]}`".to_owned());
+        return Err("a single key instead of a set of keys: write it as `{\"keys\": [ … ]}`".to_owned());
     }
     let set = Set::deserialize(value).map_err(|error| format!("not a JWK set: {error}"))?;
     let mut found = KeySet {
@@ -74,13 +74,13 @@ pub(super) fn read(file: &[u8]) -> Result<KeySet, String> {
     Ok(found)
 }
 
-/// The key to verify tokens with, or why it is none.
+/// Converts a JWK to a verification key, or returns the reason why it is unusable.
 fn key(value: Value) -> Result<Key, String> {
     let jwk = Jwk::deserialize(value).map_err(|error| error.to_string())?;
     if let Some(purpose) = jwk.purpose.as_deref().filter(|purpose| *purpose != "sig") {
         return Err(format!("its `use` is {purpose:?}, not \"sig\""));
     }
-    // Some providers write an empty list where they mean none.
+    // Some providers write an empty list instead of omitting the member.
     let operations = jwk.key_ops.as_deref().filter(|operations| !operations.is_empty());
     if operations.is_some_and(|operations| !operations.iter().any(|operation| operation == "verify")) {
         return Err("its `key_ops` do not include \"verify\"".to_owned());
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn members_that_are_not_known_or_say_nothing_are_ignored() {
+    fn unknown_and_empty_jwk_members_are_ignored() {
         for (name, value) in [
             ("x5t#S256", json!({})),
             ("exp", json!("tomorrow")),
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_without_a_usable_key_says_why_of_each() {
+    fn file_without_usable_keys_reports_each_reason() {
         let error = |text: &str| read(text.as_bytes()).err().unwrap();
         let keys = json!({ "keys": [{ "kty": "AKP", "kid": "a" }, with("use", json!("enc"))] });
         let both = error(&keys.to_string());
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_read_as_editors_and_shells_save_them() {
+    fn files_with_bom_crlf_or_utf16_are_accepted() {
         let text = json!({ "keys": [ed("a")] }).to_string().replace(',', ",\r\n");
         let marked = format!("\u{feff}{text}");
         let wide: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();

@@ -1,4 +1,4 @@
-//! Tokens: which keys sign them, and what has to be in them.
+//! JWT verification: signing keys and required claims.
 
 use api_input::validity;
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
@@ -11,7 +11,7 @@ use statemachine::MeshId;
 use super::{InvalidAuth, JwtConfig, Principal, Proof, grant::Grant, jwks, unauthenticated};
 use crate::Error;
 
-/// The longest subject, in bytes: it goes into every audit record.
+/// Maximum subject length in bytes. The subject is stored in every audit record.
 const SUBJECT_BYTES_MAX: usize = 256;
 
 /// Checks tokens of one issuer for one mesh.
@@ -34,7 +34,7 @@ pub(super) struct Key {
 struct Header {
     alg: String,
     kid: Option<String>,
-    /// Extensions that have to be understood (RFC 7515 §4.1.11). There are none here.
+    /// Critical extensions (RFC 7515 §4.1.11). None is supported.
     #[serde(default)]
     crit: Value,
 }
@@ -50,12 +50,12 @@ struct Claims {
     /// The issue time. It is ignored if it is not a number.
     #[serde(default)]
     iat: Value,
-    /// Words between spaces (RFC 8693 §4.2), or a list of them, as some providers write it.
+    /// Space-separated scopes (RFC 8693 §4.2), or an array, as some providers write it.
     #[serde(default)]
     scope: Value,
 }
 
-/// The scopes in a token's claim. A claim of another form names none.
+/// Returns the scopes in a token's claim. A claim of another type grants none.
 fn scopes(claim: &Value) -> impl Iterator<Item = Scope> {
     let texts = match claim {
         Value::Array(items) => items.as_slice(),
@@ -103,7 +103,7 @@ impl Time {
     }
 }
 
-/// The algorithm of a name, if tokens may be signed with it.
+/// Returns the algorithm for an `alg` value, if it is supported.
 pub(super) fn algorithm_of(name: &str) -> Option<Algorithm> {
     match name {
         // RFC 9864 names the curve instead.
@@ -138,7 +138,7 @@ impl Verifier {
                 tracing::info!(
                     file,
                     ignored,
-                    "keys of a JWKS file are ignored: they cannot verify tokens here"
+                    "ignored JWKS keys that cannot verify tokens"
                 );
             }
             keys.extend(found.usable);
@@ -154,7 +154,7 @@ impl Verifier {
         })
     }
 
-    /// The caller that a token names.
+    /// Verifies a token and returns its principal.
     ///
     /// # Errors
     /// `unauthenticated` or `credential_expired`.
@@ -182,7 +182,7 @@ impl Verifier {
             jsonwebtoken::crypto::verify(signature, message.as_bytes(), &key.key, algorithm).unwrap_or(false)
         };
         if !self.keys.iter().filter(fits).any(signed) {
-            return Err(unauthenticated("no key here has signed the token"));
+            return Err(unauthenticated("the token is not signed by a trusted key"));
         }
         self.principal(part(claims).ok_or_else(malformed)?, now_s)
     }
@@ -193,7 +193,7 @@ impl Verifier {
             return Err(unauthenticated("the token lacks one of exp, sub, iss and aud"));
         };
         if !issuer.include(&self.issuer) {
-            return Err(unauthenticated("the token is of another issuer"));
+            return Err(unauthenticated("the token is from another issuer"));
         }
         if !audience.include(self.mesh.as_str()) {
             return Err(unauthenticated("the token is for another mesh"));
@@ -214,7 +214,7 @@ impl Verifier {
             ));
         }
         if subject.starts_with("system:") {
-            return Err(unauthenticated("subjects that start with `system:` are the nodes' own"));
+            return Err(unauthenticated("subjects that start with `system:` are reserved for nodes"));
         }
         let scopes = scopes(&claims.scope);
         let Grant { scope, peer, service } = Grant::of(&self.mesh, &subject, scopes).map_err(unauthenticated)?;
@@ -259,7 +259,7 @@ fn not_yet_valid(begin_s: u64, now_s: u64) -> Error {
     )
 }
 
-/// The keys of a file, one block after the other: while keys are replaced, old and new ones count.
+/// Parses all keys of a PEM file. During a key rotation it holds both old and new keys.
 fn pem_keys(file: &[u8]) -> Result<Vec<Key>, String> {
     let blocks = api_input::pem::public_keys(file).map_err(|problem| problem.to_string())?;
     let keys = blocks.iter().map(|(line, pem)| {

@@ -1,8 +1,8 @@
-//! Who a caller is and what they hold.
+//! Authentication: identifies a caller and its scopes.
 //!
-//! A bearer token names a person or a program; a client certificate names one through the bindings of the node's
-//! configuration. What is found here is all that the rest of the server knows of a caller. Authorisation is one
-//! comparison of scopes and happens in `pipeline/authorize.rs`.
+//! A bearer token names a person or a program. A client certificate names one through the bindings in the node's
+//! configuration. The rest of the server sees only the resulting [`Principal`]. Authorisation is a comparison of scopes
+//! in `pipeline/authorize.rs`.
 
 mod binding;
 pub(crate) mod browser;
@@ -37,16 +37,16 @@ pub use self::{
 };
 use crate::Error;
 
-/// How a caller proved who they are.
+/// A caller's authentication method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Proof {
     /// A signed token.
     Jwt,
     /// A client certificate and a binding.
     Certificate,
-    /// Being on the same machine, where the node was told to accept that.
+    /// A connection from the same machine, if the node is configured to accept that.
     Loopback,
-    /// A browser's cookie, which a token was traded for.
+    /// A browser's session cookie, obtained in exchange for a token.
     Session,
     /// The secret that a peer received when it joined.
     PeerSecret,
@@ -65,7 +65,7 @@ impl Proof {
         }
     }
 
-    /// The proof of that name.
+    /// Parses the name of an authentication method.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         [
@@ -85,30 +85,30 @@ impl Proof {
 pub struct Principal {
     /// Subject after binding: `alice`, `spiffe://mesh-1/client/ci`.
     pub subject: String,
-    /// The highest scope held of those that include lower ones; absent where none is.
+    /// The highest hierarchical scope, if any.
     pub scope: Option<Scope>,
-    /// The peer that the caller is, with `mesh.peer`; absent for everybody else.
+    /// The caller's peer id, if it holds `mesh.peer`.
     pub peer: Option<PeerId>,
     /// The service that the caller may join, with `mesh.join`.
     pub service: Option<ServiceId>,
     /// The hash of the caller's peer secret. It identifies one process among those that have used the peer's name.
     pub secret_hash: Option<Hash>,
-    /// How the caller proved it.
+    /// The authentication method.
     pub proof: Proof,
     /// The issue time of the token or certificate, in seconds since 1970, if it is known.
     pub issued_s: Option<u64>,
-    /// When the credential ends, seconds since 1970.
+    /// The credential's expiry, in seconds since 1970.
     pub expires_s: Option<u64>,
-    /// With a session: its id.
+    /// The session id, if the credential is a session.
     pub session: Option<String>,
 }
 
 impl Principal {
-    /// Whether the caller holds a scope.
+    /// Returns true if the caller holds the scope.
     #[must_use]
     pub fn holds(&self, scope: Scope) -> bool {
         match scope {
-            // Beside the ladder: who is no peer cannot speak as one, whatever else they may do.
+            // Outside the hierarchy: no other scope lets a caller act as a peer.
             Scope::Peer => self.peer.is_some(),
             Scope::Join => self.service.is_some() || self.holds(Scope::Admin),
             Scope::Read | Scope::Observe | Scope::Operate | Scope::Admin => {
@@ -136,7 +136,7 @@ impl Principal {
         self.peer.as_ref().map(|_| Scope::Peer).or(join)
     }
 
-    /// Every scope held, lower ones included.
+    /// Returns all scopes held, including implied lower ones.
     #[must_use]
     pub fn scopes(&self) -> Vec<&'static str> {
         self.bound_scope()
@@ -148,7 +148,7 @@ impl Principal {
     }
 }
 
-/// Decides who a caller is. One for the life of a server; what it goes by can be replaced while it runs.
+/// Authenticates callers. A server has one, and its configuration can be replaced at runtime.
 pub struct Authenticator {
     mesh: MeshId,
     cluster: ClusterId,
@@ -156,7 +156,7 @@ pub struct Authenticator {
     clients: OnceLock<Arc<dyn ClientCertificates>>,
 }
 
-/// What an authenticator goes by, and the tokens it has verified under it.
+/// One authentication configuration, with the cache of tokens verified under it.
 struct Rules {
     jwt: Option<jwt::Verifier>,
     bindings: binding::Bindings,
@@ -166,10 +166,10 @@ struct Rules {
 }
 
 impl Authenticator {
-    /// An authenticator for nodes of one cluster of one mesh.
+    /// Creates an authenticator for a node of the given mesh and cluster.
     ///
     /// # Errors
-    /// A key does not parse, a binding makes no sense, or nothing at all could authenticate anybody.
+    /// A key or binding is invalid, or tokens are enabled without an issuer and a key.
     pub fn new(mesh: MeshId, cluster: ClusterId, config: &AuthConfig) -> Result<Self, InvalidAuth> {
         let rules = Rules::new(&mesh, config)?;
         Ok(Self {
@@ -180,12 +180,13 @@ impl Authenticator {
         })
     }
 
-    /// Judges certificates of clients that are connected to other nodes. Counts once; without it there are none.
+    /// Sets the verifier for certificates of clients connected to other nodes. Only the first call has an effect.
+    /// Without a verifier, such certificates are rejected.
     pub fn trust_clients(&self, clients: Arc<dyn ClientCertificates>) {
         self.clients.set(clients).ok();
     }
 
-    /// Goes by another configuration from the next request on. Verified tokens are forgotten.
+    /// Replaces the configuration from the next request on, and clears the token cache.
     ///
     /// # Errors
     /// As [`Authenticator::new`]; the old configuration then stays in force.
@@ -194,14 +195,14 @@ impl Authenticator {
         Ok(())
     }
 
-    /// The mesh whose callers are known here.
+    /// Returns the mesh that this authenticator serves.
     #[must_use]
     pub fn mesh(&self) -> &MeshId {
         &self.mesh
     }
 
-    /// The node of this mesh and cluster that a connection comes from, as long as its certificate counts. Whether it is
-    /// a member is not known here.
+    /// Returns the node of this cluster that a connection comes from, if its certificate is valid. Does not check
+    /// membership.
     #[must_use]
     pub fn node(&self, conn: &ConnInfo, now_s: u64) -> Option<NodeIdentity> {
         self.mesh_node(conn, now_s).filter(|node| node.cluster == self.cluster)
@@ -225,10 +226,10 @@ impl Authenticator {
         token.is_some_and(|token| self.rules.load().verified.get(token, now_s).is_none())
     }
 
-    /// Who sends a request.
+    /// Authenticates the sender of a request.
     ///
     /// # Errors
-    /// `unauthenticated` or `credential_expired`. What was wrong with a token is said in general terms only.
+    /// `unauthenticated` or `credential_expired`. The error describes a bad token only in general terms.
     pub fn principal(&self, conn: &ConnInfo, headers: &HeaderMap, now_s: u64) -> Result<Arc<Principal>, Error> {
         let rules = self.rules.load();
         if let Some(value) = headers.get(header::AUTHORIZATION) {
@@ -274,8 +275,8 @@ impl Rules {
         })
     }
 
-    /// The caller that a client certificate names. It was good in the handshake; whether it still is, is asked for
-    /// every request.
+    /// Returns the principal of a client certificate. It was valid at the handshake; expiry and trust are checked again
+    /// for every request.
     fn certificate(&self, identity: &PeerIdentity, now_s: u64) -> Result<Arc<Principal>, Error> {
         if identity.standing.is_withdrawn() {
             return Err(Error::new(
@@ -291,7 +292,7 @@ impl Rules {
                     .hint("renew the certificate (`meshkit-node certs renew`) and connect again"),
             );
         }
-        // A certificate's last second still counts; an end is the first moment that does not.
+        // `not_after_s` is inclusive, while a principal's expiry is exclusive.
         let end = identity.not_after_s.map(|last| last.saturating_add(1));
         let found = self
             .bindings

@@ -1,9 +1,9 @@
-//! Sessions of browsers: a cookie in place of a token, since `EventSource` sends no header and a page should not keep what
-//! acts for its user everywhere.
+//! Browser sessions. A cookie replaces the token, because `EventSource` cannot send headers and a page should not store
+//! a token that works everywhere.
 //!
-//! The cookie is a random secret. The mesh knows its hash only, as a replicated record: so the cookie is good on every
-//! node, and ending the session reaches all of them with the revision that ends it. What the page has to send beside the
-//! cookie, to change anything, follows from the secret, and no other site's page can learn it.
+//! The cookie is a random secret, and the mesh stores only its hash, as a replicated record. So the cookie is valid on
+//! every node, and ending the session reaches all nodes with one revision. Changes also need a CSRF token, which is
+//! derived from the secret and which other sites cannot read.
 
 use std::sync::Arc;
 
@@ -23,28 +23,28 @@ use statemachine::{
 use super::{Principal, Proof, unauthenticated};
 use crate::{Error, wire::headers};
 
-/// The cookie. Browsers take one of this prefix only over TLS, for exactly this host and all of its paths.
+/// The cookie's name. Browsers accept the `__Host-` prefix only over TLS, for exactly this host and all its paths.
 pub(crate) const COOKIE: &str = "__Host-meshkit-session";
 
-/// What only the browser has.
+/// The session secret, which only the browser stores.
 pub(crate) struct Secret([u8; 32]);
 
 impl Secret {
-    /// A new one.
+    /// Generates a secret.
     ///
     /// # Errors
-    /// The machine has no randomness.
+    /// The system's random number generator failed.
     pub(crate) fn random() -> Result<Self, Error> {
         let mut bytes = [0; 32];
         let filled = SystemRandom::new().fill(&mut bytes);
-        filled.map_err(|_| Error::internal("the machine gives no random bytes"))?;
+        filled.map_err(|_| Error::internal("cannot generate random bytes"))?;
         Ok(Self(bytes))
     }
 
-    /// The secret in a request's cookie; none where it has no such cookie.
+    /// Returns the secret in a request's session cookie, if there is one.
     ///
     /// # Errors
-    /// `unauthenticated`: the cookie is there twice, or is none of ours.
+    /// `unauthenticated`, if the cookie is duplicated or malformed.
     pub(crate) fn of(headers: &HeaderMap) -> Result<Option<Self>, Error> {
         let fields = headers.get_all(header::COOKIE).iter();
         let pairs = fields.flat_map(|field| field.as_bytes().split(|byte| *byte == b';'));
@@ -54,24 +54,24 @@ impl Secret {
         });
         let Some(value) = found.next() else { return Ok(None) };
         if found.next().is_some() {
-            return Err(unauthenticated("the session's cookie is there twice"));
+            return Err(unauthenticated("the request has more than one session cookie"));
         }
         let bytes = BASE64_URL_SAFE_NO_PAD.decode(value).ok();
         let secret = bytes.and_then(|bytes| <[u8; 32]>::try_from(bytes).ok());
         secret.map_or_else(|| Err(unknown()), |secret| Ok(Some(Self(secret))))
     }
 
-    /// What the mesh knows the session by.
+    /// Returns the session id that the mesh stores.
     pub(crate) fn id(&self) -> Hash {
         self.derive(b"meshkit-session-id")
     }
 
-    /// What the page sends beside the cookie.
+    /// Returns the CSRF token that the page sends with the cookie.
     pub(crate) fn csrf_token(&self) -> String {
         BASE64_URL_SAFE_NO_PAD.encode(self.derive(b"meshkit-session-csrf").0)
     }
 
-    /// One hash cannot be had from another: both are of the secret, under names of their own.
+    /// Hashes the secret under a label, so that one derived value cannot be computed from another.
     fn derive(&self, name: &[u8]) -> Hash {
         let hashed = digest(&SHA256, &[name, &self.0].concat());
         let mut bytes = [0; 32];
@@ -79,13 +79,13 @@ impl Secret {
         Hash(bytes)
     }
 
-    /// `Set-Cookie`, for as long as the session lasts.
+    /// Returns a `Set-Cookie` value that lasts for `seconds`.
     pub(crate) fn cookie(&self, seconds: u64) -> String {
         set_cookie(&BASE64_URL_SAFE_NO_PAD.encode(self.0), seconds)
     }
 }
 
-/// `Set-Cookie` that has the browser forget.
+/// Returns a `Set-Cookie` value that deletes the cookie.
 pub(crate) fn no_cookie() -> String {
     set_cookie("", 0)
 }
@@ -94,29 +94,29 @@ fn set_cookie(value: &str, seconds: u64) -> String {
     format!("{COOKIE}={value}; Path=/; Secure; HttpOnly; SameSite=Strict; Max-Age={seconds}")
 }
 
-/// Refuses a request that changes something and comes without what only the session's own page can know.
+/// Rejects a state-changing request that lacks the session's CSRF token.
 ///
 /// # Errors
 /// `invalid_argument`, naming the header.
 pub(crate) fn check_csrf(headers: &HeaderMap) -> Result<(), Error> {
     let wrong = |detail: &str| {
         Err(Error::invalid("Mesh-Csrf-Token", detail)
-            .hint("send the `csrfToken` that `POST /meshkit/session` and `GET /meshkit/session` answer"))
+            .hint("send the `csrfToken` that `POST /meshkit/session` and `GET /meshkit/session` return"))
     };
     let Some(sent) = headers::text(headers, headers::CSRF_TOKEN)? else {
-        return wrong("a request by a session that is no GET needs this header");
+        return wrong("a session needs this header for every request other than GET");
     };
     let expected = Secret::of(headers)?.map(|secret| secret.csrf_token());
     match expected {
         Some(expected) if verify_slices_are_equal(sent.as_bytes(), expected.as_bytes()).is_ok() => Ok(()),
-        Some(_) | None => wrong("it is not the one of this session"),
+        Some(_) | None => wrong("the CSRF token does not belong to this session"),
     }
 }
 
-/// What a scope is called in a session's record.
+/// Converts a scope to its form in a session record.
 pub(crate) fn held(scope: Option<Scope>) -> Held {
     match scope {
-        // A session holds only scopes of the ladder.
+        // A session holds only hierarchical scopes.
         None | Some(Scope::Peer | Scope::Join) => Held::Nothing,
         Some(Scope::Read) => Held::Read,
         Some(Scope::Observe) => Held::Observe,
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cookie_reads_back_among_others() {
+    fn session_cookie_is_found_among_other_cookies() {
         let secret = Secret::random().unwrap();
         let cookie = secret.cookie(60);
         let pair = cookie.split(';').next().unwrap();
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn the_page_has_to_know_what_no_other_page_can() {
+    fn csrf_token_must_match_the_session_cookie() {
         let (secret, other) = (Secret::random().unwrap(), Secret::random().unwrap());
         let cookie = secret.cookie(60);
         let mut request = headers(&[cookie.split(';').next().unwrap()]);

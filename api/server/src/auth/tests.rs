@@ -92,7 +92,7 @@ fn a_good_token_names_its_subject() {
         assert_eq!(principal.scopes(), ["mesh.read", "mesh.observe", "mesh.operate"]);
         assert!(!principal.holds(Scope::Admin));
     }
-    // Also when it was verified before, it ends when it ends.
+    // A cached token still expires.
     let error = auth.principal(&conn(None), &token, NOW_S + 61).unwrap_err();
     assert_eq!(error.code(), Code::CredentialExpired);
 }
@@ -115,7 +115,7 @@ fn bad_tokens_are_refused() {
     );
     for (name, value) in [
         ("aud", json!("another-mesh")),
-        ("iss", json!("somebody")),
+        ("iss", json!("another-issuer")),
         ("nbf", json!(NOW_S + 5)),
         ("sub", json!("")),
         ("sub", json!("a\nb")),
@@ -181,9 +181,9 @@ fn cached_results_end_when_the_token_becomes_valid_or_expires() {
     }
 }
 
-/// RFC 7515 §4 and RFC 7519 §4: what is not understood is ignored, unless the token says that it must not be.
+/// RFC 7515 §4 and RFC 7519 §4: unknown members are ignored, unless the token marks them critical.
 #[test]
-fn tokens_may_hold_what_is_not_understood() {
+fn unknown_token_members_are_ignored_unless_critical() {
     let (pair, pem) = key();
     let auth = authenticator(&config(pem));
     let taken = |header: serde_json::Value, claims: serde_json::Value| {
@@ -234,7 +234,7 @@ fn tokens_may_hold_what_is_not_understood() {
 }
 
 #[test]
-fn a_rotation_to_keys_of_unknown_kinds_keeps_the_known_ones_and_a_useless_file_changes_nothing() {
+fn jwks_rotation_ignores_unknown_key_types_and_rejects_unusable_files() {
     let (pair, _) = key();
     let x = BASE64_URL_SAFE_NO_PAD.encode(pair.public_key().as_ref());
     let known = json!({ "kty": "OKP", "crv": "Ed25519", "kid": "k1", "x": x });
@@ -261,7 +261,7 @@ fn a_rotation_to_keys_of_unknown_kinds_keeps_the_known_ones_and_a_useless_file_c
 }
 
 #[test]
-fn certificates_count_by_their_binding() {
+fn certificates_get_subject_and_scopes_from_their_binding() {
     let auth = authenticator(&config(key().1));
     let found = |uri: &str| auth.principal(&conn(Some(uri)), &HeaderMap::new(), NOW_S);
     let ci = found("spiffe://m/client/ci").unwrap();
@@ -287,7 +287,7 @@ fn certificates_count_by_their_binding() {
 }
 
 #[test]
-fn a_star_is_one_segment_and_what_is_written_out_goes_first() {
+fn wildcard_matches_one_segment_and_literals_take_precedence() {
     let mut config = config(key().1);
     config.bindings = ["*/*", "client/*", "*/ci", "cluster/*/node/*"]
         .map(|path| Binding {
@@ -312,7 +312,7 @@ fn a_star_is_one_segment_and_what_is_written_out_goes_first() {
 }
 
 #[test]
-fn a_certificate_counts_until_it_ends_or_its_authority_is_dropped() {
+fn certificate_is_rejected_after_expiry_or_removal_of_its_ca() {
     let auth = authenticator(&config(key().1));
     let (withdraw, standing) = raft::env::Standing::revocable();
     let shown = |uri: &str| ConnInfo {
@@ -332,7 +332,7 @@ fn a_certificate_counts_until_it_ends_or_its_authority_is_dropped() {
     assert_eq!(
         principal.expires_s,
         Some(NOW_S + 1),
-        "the first second that does not count"
+        "the expiry is exclusive"
     );
     assert_eq!(code(NOW_S + 1).unwrap_err(), Code::CredentialExpired);
     assert!(auth.node(&node, NOW_S).is_some() && auth.node(&node, NOW_S + 1).is_none());
@@ -351,7 +351,7 @@ fn a_key_file_may_hold_the_old_and_the_new_key() {
         let token = bearer(&sign(pair, &header(), &claims()));
         auth.principal(&conn(None), &token, NOW_S).unwrap();
     }
-    // Half of a file is not the half of its keys.
+    // A truncated file is rejected as a whole.
     for cut in [both.len() - 2, both.len() - 30, both.len() - 60] {
         auth.replace(&config(both[..cut].to_vec())).unwrap_err();
     }
@@ -360,14 +360,14 @@ fn a_key_file_may_hold_the_old_and_the_new_key() {
 }
 
 #[test]
-fn nothing_is_nobody_except_on_loopback_where_told() {
+fn missing_credential_is_rejected_unless_loopback_admin_is_enabled() {
     let mut config = config(key().1);
     let plain = ConnInfo {
         tls: false,
         ..conn(None)
     };
-    let nobody = authenticator(&config).principal(&plain, &HeaderMap::new(), NOW_S);
-    assert_eq!(nobody.unwrap_err().code(), Code::Unauthenticated);
+    let anonymous = authenticator(&config).principal(&plain, &HeaderMap::new(), NOW_S);
+    assert_eq!(anonymous.unwrap_err().code(), Code::Unauthenticated);
     config.loopback_admin = true;
     let auth = authenticator(&config);
     assert!(
@@ -393,7 +393,7 @@ fn keys_are_replaced_while_running() {
     auth.replace(&config(new_pem)).unwrap();
     auth.principal(&conn(None), &token(&old), NOW_S).unwrap_err();
     auth.principal(&conn(None), &token(&new), NOW_S).unwrap();
-    // A configuration that makes no sense changes nothing.
+    // An invalid configuration leaves the old one in force.
     let broken = JwtConfig {
         issuer: "tests".into(),
         ..JwtConfig::default()
@@ -428,7 +428,7 @@ fn a_jwks_picks_the_key_by_its_id() {
 }
 
 #[test]
-fn configurations_that_make_no_sense_are_refused() {
+fn invalid_configurations_are_rejected() {
     let new = |config: &AuthConfig| {
         Authenticator::new(MeshId::new("m").unwrap(), ClusterId::new("c").unwrap(), config).map(drop)
     };
@@ -463,7 +463,7 @@ fn configurations_that_make_no_sense_are_refused() {
 }
 
 #[test]
-fn a_peer_is_who_the_token_names_and_holds_nothing_else_by_it() {
+fn peer_scope_requires_a_peer_subject_and_implies_no_other_scope() {
     let (pair, pem) = key();
     let auth = authenticator(&config(pem));
     let asked = |sub: &str, scope: &str| {
@@ -478,7 +478,7 @@ fn a_peer_is_who_the_token_names_and_holds_nothing_else_by_it() {
     assert_eq!(peer.scopes(), ["mesh.peer"]);
     let watching = asked("spiffe://m/peer/edge-1", "mesh.peer mesh.observe").unwrap();
     assert_eq!(watching.scopes(), ["mesh.peer", "mesh.read", "mesh.observe"]);
-    // The name alone makes nobody a peer, and no other scope does.
+    // A peer's name alone does not grant `mesh.peer`, and neither does any other scope.
     let admin = asked("spiffe://m/peer/edge-1", "mesh.admin").unwrap();
     assert!(admin.holds(Scope::Admin) && !admin.holds(Scope::Peer));
     for stranger in [
@@ -514,7 +514,7 @@ fn a_peers_certificate_is_bound_by_its_own_name() {
     assert_eq!(found("spiffe://m/client/bob").unwrap().peer, None);
     let error = found("spiffe://m/peer/No.Id-").unwrap_err();
     assert_eq!(error.code(), Code::Unauthenticated);
-    // A binding that would make peers of others is none.
+    // A binding that grants `mesh.peer` to other subjects is invalid.
     for (matches, subject) in [
         ("spiffe://m/client/*", ""),
         ("spiffe://m/*/*", ""),
@@ -537,7 +537,7 @@ fn a_peers_certificate_is_bound_by_its_own_name() {
 }
 
 #[test]
-fn only_this_clusters_nodes_are_nodes() {
+fn node_identity_requires_this_mesh_and_cluster() {
     let auth = authenticator(&AuthConfig::default());
     assert!(auth.node(&conn(Some("spiffe://m/cluster/c/node/2")), NOW_S).is_some());
     for other in [
@@ -568,7 +568,7 @@ fn forwarded() -> Forwarded {
     }
 }
 
-/// The header as the first release writes it, with more members in front.
+/// Builds the header as the first release writes it, preceded by extra members.
 fn forwarded_with(more: &str) -> http::HeaderValue {
     let released = r#""subject":"älice \"x\"","scope":"mesh.operate","peer":"p1","proof":"jwt","expires_s":7,"session":"s1","transport":"h1","address":"[::1]:80"}"#;
     let json = format!("{{{more}{released}");
@@ -580,7 +580,7 @@ fn forwarded_caller_is_understood_by_nodes_of_other_releases() {
     assert_eq!(
         forwarded().encode().unwrap(),
         forwarded_with(""),
-        "older nodes read no more"
+        "older nodes must be able to read the header"
     );
     let newer = forwarded_with(r#""region":"eu","#);
     assert_eq!(Forwarded::decode(&newer), Some(forwarded()));
@@ -588,12 +588,12 @@ fn forwarded_caller_is_understood_by_nodes_of_other_releases() {
     assert_eq!(
         Forwarded::decode(&limited),
         None,
-        "it may do less than this node would let it"
+        "an unknown critical field may restrict the caller"
     );
 }
 
 #[test]
-fn a_forwarded_caller_reads_back() {
+fn forwarded_header_round_trips() {
     assert_eq!(Forwarded::decode(&forwarded().encode().unwrap()), Some(forwarded()));
     for garbage in ["", "x", "e30", "bnVsbA"] {
         assert_eq!(Forwarded::decode(&garbage.parse().unwrap()), None);

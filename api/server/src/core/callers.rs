@@ -19,7 +19,7 @@ use crate::{
     call::{AuditSource, Call},
 };
 
-/// The feature level from which on a forwarded request carries its caller's credential.
+/// The first feature level at which a forwarded request carries its caller's credential.
 const CREDENTIALS_LEVEL: u32 = 3;
 
 /// Deadline for reading the current state if a session or a peer secret is unknown.
@@ -29,8 +29,8 @@ const KNOWN_WITHIN: Duration = Duration::from_secs(2);
 const JOIN_REPLICATED_WITHIN: Duration = Duration::from_millis(250);
 
 impl Core {
-    /// The member that a connection comes from: a node of the current membership, learners included, that was not
-    /// removed and whose certificate counts and is over its current key.
+    /// Returns the member that a connection comes from. It must be a current voter or learner that was not removed,
+    /// with a valid certificate for its current key.
     pub(crate) fn member(&self, conn: &raft::env::ConnInfo, now_s: u64) -> Option<NodeIdentity> {
         let identity = self.auth.node(conn, now_s)?;
         let members = self.handle.status().members;
@@ -63,8 +63,7 @@ impl Core {
         }
     }
 
-    /// Returns true if every member sends the caller's credential with a request that it forwards, so that the leader checks
-    /// it.
+    /// Returns true if every member forwards the caller's credential, so that the leader can check it.
     pub(crate) fn checks_credentials(&self) -> bool {
         self.handle.view().state().mesh.feature_level() >= CREDENTIALS_LEVEL
     }
@@ -72,7 +71,7 @@ impl Core {
     /// Returns the principal of a session. If this node does not know the session, it retries with a linearizable read.
     ///
     /// # Errors
-    /// `unauthenticated` or `credential_expired`; what a read answers where there is no quorum to ask.
+    /// `unauthenticated` or `credential_expired`, or the read's error if there is no quorum.
     pub(crate) async fn in_session(&self, secret: &Secret) -> Result<Arc<Principal>, Error> {
         let id = secret.id();
         let here = self.handle.view();
@@ -83,7 +82,7 @@ impl Core {
         let session = match here.state().mesh.accepted_session(id) {
             Some(session) => session.clone(),
             None => {
-                // Made-up secrets cost a share of a round that readers make anyway, and only so many at once.
+                // Forged secrets cost little: reads share one quorum round, and the permit limits their concurrency.
                 let _permit = self.permits.anonymous()?;
                 let until = Instant::now() + KNOWN_WITHIN;
                 let view = match self.is_standby() {
@@ -142,10 +141,10 @@ impl Core {
         let held = match &call.principal.peer {
             Some(peer) if *peer == named => return Ok(named),
             Some(peer) => format!("`{}` is peer {peer}, not {named}", call.principal.subject),
-            None => format!("`{}` is no peer", call.principal.subject),
+            None => format!("`{}` is not a peer", call.principal.subject),
         };
         let error = Error::scope_missing(Scope::Peer, &held)
-            .hint("a peer speaks for itself alone: use the credential of the peer that the call names");
+            .hint("a peer can only act for itself: use the credential of the peer that the call names");
         Err(self.deny(call, format!("peer/{named}"), error))
     }
 

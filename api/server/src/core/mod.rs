@@ -42,31 +42,32 @@ pub(crate) struct Core {
     pub(crate) pager: Pager,
     pub(crate) operations: Arc<OperationHub>,
     pub(crate) permits: PermitPools,
-    /// One permit for each backup that may be read.
+    /// One permit per concurrent backup download.
     pub(crate) backups: Arc<Semaphore>,
-    /// Cancelled when the server begins to stop: nothing new begins, and what has no end is ended.
+    /// Cancelled when shutdown begins. No new work starts, and open-ended streams are closed.
     pub(crate) stop: CancellationToken,
-    /// Cancelled when what is still under way has to be answered at once.
-    pub(crate) over: CancellationToken,
+    /// Cancelled when the shutdown grace period ends. Requests still in flight must respond immediately.
+    pub(crate) aborted: CancellationToken,
 }
 
 impl Core {
-    /// The mesh that is served.
+    /// Returns the mesh that this server serves.
     pub(crate) fn mesh(&self) -> &MeshId {
         self.auth.mesh()
     }
 
-    /// Whether this node leads, as far as it knows.
+    /// Returns true if this node believes that it is the leader.
     pub(crate) fn leads(&self) -> bool {
         self.status.borrow().is_leader()
     }
 
-    /// The leader as far as this node knows.
+    /// Returns the leader known to this node.
     pub(crate) fn leader(&self) -> Option<Leader> {
         self.status.borrow().leader.clone()
     }
 
-    /// `Mesh-Revision`, `Mesh-Epoch` and `Mesh-Leader` of an answer, and `Mesh-Staleness-Ms` if this cluster is not active.
+    /// Returns the response headers `Mesh-Revision`, `Mesh-Epoch` and `Mesh-Leader`, and `Mesh-Staleness-Ms` if this
+    /// cluster is not active.
     pub(crate) fn position_headers(&self, revision: Revision) -> HeaderMap {
         let mut metadata = HeaderMap::with_capacity(12);
         metadata.insert(headers::REVISION, headers::number(revision.0));
@@ -83,18 +84,19 @@ impl Core {
         metadata
     }
 
-    /// The value of `Mesh-Leader`.
+    /// Returns the value of `Mesh-Leader`.
     fn leader_header(&self) -> Option<HeaderValue> {
         let status = self.status.borrow();
         HeaderValue::try_from(endpoint(&status.leader.as_ref()?.api)).ok()
     }
 
-    /// Why this node is not ready, if so: consensus is not, or the state must not be shown. Anybody may read it.
+    /// Returns the reason if this node is not ready: it is stopping, Raft is not ready, or its state is damaged. The
+    /// text is public.
     pub(crate) fn unready(&self) -> Option<String> {
         if self.stop.is_cancelled() {
-            return Some("the node stops".to_owned());
+            return Some("the node is stopping".to_owned());
         }
-        // Asked anew: a leader that was cut off hears of it only by time passing.
+        // The cached status is not enough, because a partitioned leader notices the partition only as time passes.
         let unready = self.handle.status().unready();
         unready.or_else(|| {
             let damaged = self.facts.serves().is_err();
@@ -102,14 +104,14 @@ impl Core {
         })
     }
 
-    /// Refuses mutations where this node leads and cannot take them.
+    /// Rejects mutations if this node is the leader and cannot accept them.
     ///
     /// # Errors
     /// `no_space` or `unavailable`.
     pub(crate) fn check_accepts_mutations(&self) -> Result<(), Error> {
         match self.facts.accepts_mutations() {
             Ok(()) => Ok(()),
-            // A follower redirects, and the leader may have room.
+            // A follower redirects, and the leader may be able to accept the mutation.
             Err(_) if !self.leads() => Ok(()),
             Err(Pause::NoSpace { measured, limit }) => {
                 let detail = format!("the leader's disk is nearly full: {measured}, the mark is {limit}");
@@ -124,17 +126,17 @@ impl Core {
                 Code::Unavailable,
                 format!("mutations are refused: {detail}"),
             )
-            .hint("nodes hold different states, and none can be told to be right: see the runbook corrupt-node")),
+            .hint("nodes hold different states, and the correct one is unknown: see the runbook corrupt-node")),
             Err(Pause::Stopping) => {
                 Err(Error::new(Code::Unavailable, "this node is stopping").hint("try another node"))
             }
         }
     }
 
-    /// Refuses to show a state that is not what the others have.
+    /// Rejects reads if this node's state differs from that of the other nodes.
     ///
     /// # Errors
-    /// `unavailable`: another node will do.
+    /// `unavailable`; the client should use another node.
     pub(crate) fn check_serves(&self) -> Result<(), Error> {
         self.facts.serves().map_err(|detail| {
             let detail = format!(
@@ -142,7 +144,7 @@ impl Core {
                 self.handle.node()
             );
             Error::new(Code::Unavailable, detail)
-                .hint("ask another node; this one has to be wiped and built anew: see the runbook corrupt-node")
+                .hint("use another node; this one must be wiped and rebuilt: see the runbook corrupt-node")
         })
     }
 }

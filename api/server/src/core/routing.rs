@@ -7,7 +7,7 @@ use statemachine::{ClusterId, MeshState, Role, audit::request_hash, cluster::Fen
 use super::Core;
 use crate::error::endpoint;
 
-/// Returns true if the method concerns the answering cluster, so that a cluster of any role serves it.
+/// Returns true if the method concerns only the responding cluster, so that a cluster of any role serves it.
 pub(crate) fn is_cluster_local(method: &Method) -> bool {
     matches!(
         method.action.split_once('.'),

@@ -1,11 +1,11 @@
-//! Why the members of a cluster stay as they are.
+//! Errors for rejected membership changes.
 
 use proto::codes::Code;
 use raft::MembershipRefusal;
 
 use super::Error;
 
-/// Names that rules of this crate have, beside those of the state machine.
+/// Names of this crate's rules, in addition to those of the state machine.
 pub const RULES: &[&str] = &[
     "last_voter",
     "learner_lagging",
@@ -19,7 +19,7 @@ pub const RULES: &[&str] = &[
     "upgrade_incomplete",
 ];
 
-/// A change of members or leadership that a rule stands against.
+/// Converts the rejection of a membership or leadership change.
 pub(super) fn refused(refusal: MembershipRefusal, detail: String, (measured, limit): (String, String)) -> Error {
     let (name, hint) = match refusal {
         MembershipRefusal::NotAMember => {
@@ -40,19 +40,19 @@ pub(super) fn refused(refusal: MembershipRefusal, detail: String, (measured, lim
         MembershipRefusal::LastVoter => ("last_voter", "add a node and promote it first"),
         MembershipRefusal::QuorumAtRisk => (
             "quorum_at_risk",
-            "start the nodes that do not answer, or remove them first. Where a majority is gone for good, see \
+            "start the nodes that do not respond, or remove them first. If a majority is permanently lost, see \
              docs/runbooks/recover-lost-quorum.md",
         ),
         MembershipRefusal::ChangeUnderWay => (
             "membership_changing",
-            "wait until the change before is done: `mesh members list --consistency local` shows how it stands",
+            "wait for the previous change to complete: `mesh members list --consistency local` shows its progress",
         ),
-        MembershipRefusal::Other => ("membership_refused", "`mesh status` shows the members and how they are"),
+        MembershipRefusal::Other => ("membership_refused", "`mesh status` shows the members and their status"),
     };
     Error::rule(name, detail, (measured, limit)).hint(hint)
 }
 
-/// The refusal to have anything more to do with a node.
+/// Returns the error for a node that was permanently removed.
 #[must_use]
 pub fn removed_for_good(node: statemachine::NodeId) -> Error {
     let detail = format!("node {node} was removed for good: a new node needs a new id");

@@ -1,4 +1,4 @@
-//! What a refusal is on the wire: a gRPC status, a problem document, an HTTP response.
+//! Wire forms of an error: gRPC status, problem document and HTTP response.
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, header};
@@ -13,12 +13,12 @@ use super::{CODE, DOMAIN, Error, REPLAYED};
 const PROBLEM_TYPE: &str = "type.googleapis.com/meshkit.v1.Problem";
 const ERROR_INFO_TYPE: &str = "type.googleapis.com/google.rpc.ErrorInfo";
 
-/// Tells gRPC clients that retry `UNAVAILABLE` by themselves not to do so, by a value below 0
+/// A negative value in this header stops gRPC clients from retrying `UNAVAILABLE` automatically
 /// (<https://github.com/grpc/proposal/blob/master/A6-client-retries.md#pushback>).
 pub(super) const PUSHBACK: &str = "grpc-retry-pushback-ms";
 
 impl Error {
-    /// The gRPC status, with `google.rpc.ErrorInfo` and the document as details.
+    /// Converts the error to a gRPC status, with `google.rpc.ErrorInfo` and the problem document as details.
     #[must_use]
     pub fn into_status(mut self, request_id: &str) -> Status {
         self.problem.request_id = request_id.to_owned();
@@ -61,7 +61,7 @@ impl Error {
         )
     }
 
-    /// The refusal that a status carries. A status that is not one of ours becomes the nearest general code.
+    /// Extracts the error from a status. A status without a problem document gets the nearest general code.
     #[must_use]
     pub fn from_status(status: &Status) -> Self {
         let replayed = status.metadata().get(REPLAYED).is_some();
@@ -78,7 +78,7 @@ impl Error {
         }
     }
 
-    /// The RFC 9457 document. Empty members are left out.
+    /// Returns the RFC 9457 document. Empty members are omitted.
     #[must_use]
     pub fn document(&self, request_id: &str) -> serde_json::Value {
         let problem = &*self.problem;
@@ -135,18 +135,18 @@ impl Error {
         map.into()
     }
 
-    /// What the answer is in REST where the request was taken, and is no problem: the request for approval.
-    fn taken(&self) -> Option<String> {
+    /// Returns the approval request as JSON if the request is pending. REST sends it instead of a problem document.
+    fn approval_body(&self) -> Option<String> {
         let approval = self.problem.approval.as_ref()?;
         proto::json::to_string(approval).ok()
     }
 
-    /// The problem document as an HTTP response. `path` is the path and query of the request, for redirects.
+    /// Converts the error to an HTTP response. `path` is the request's path and query, for redirects.
     #[must_use]
     pub fn into_response(self, request_id: &str, path: &str) -> http::Response<tonic::body::Body> {
-        let taken = self.taken();
-        let is_problem = taken.is_none();
-        let body = taken.unwrap_or_else(|| self.document(request_id).to_string());
+        let approval_body = self.approval_body();
+        let is_problem = approval_body.is_none();
+        let body = approval_body.unwrap_or_else(|| self.document(request_id).to_string());
         let mut response = http::Response::new(tonic::body::Body::new(Full::new(Bytes::from(body))));
         *response.status_mut() =
             http::StatusCode::from_u16(self.code.http()).unwrap_or(http::StatusCode::INTERNAL_SERVER_ERROR);
@@ -185,7 +185,7 @@ impl Error {
     }
 }
 
-/// The nearest general code to a gRPC code that came without a document.
+/// Maps a gRPC code without a problem document to the nearest general code.
 fn nearest(code: tonic::Code) -> Code {
     match code {
         tonic::Code::InvalidArgument => Code::InvalidArgument,

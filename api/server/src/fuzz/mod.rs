@@ -1,7 +1,7 @@
-//! Everything here that reads what others wrote, given what nobody would write: valid samples, changed a little, with
-//! checksums and encodings put right again where there are some, so that what is behind them is reached.
+//! Fuzz tests for every decoder of external input. They mutate valid samples, then repair checksums and encodings so
+//! that the input reaches the inner parsers.
 //!
-//! Nothing may panic, and what is taken has to read back as the same. How many inputs: see [`chaos_fuzz`].
+//! No decoder may panic, and accepted input must round-trip. See [`chaos_fuzz`] for the number of inputs.
 
 mod samples;
 
@@ -32,10 +32,10 @@ use crate::{
 
 use samples::{Samples, filter};
 
-/// As many inputs as `./check` has time for.
+/// The number of inputs that fits the time budget of `./check`.
 const INPUTS: u64 = 60_000;
 
-/// What is tried, which samples it begins with, and how.
+/// The fuzz targets: name, seed samples and function.
 const TARGETS: [Target<Samples>; 11] = [
     Target::new("tokens", |samples| &samples.tokens, tokens),
     Target::new("selectors", |samples| &samples.selectors, selectors),
@@ -50,7 +50,7 @@ const TARGETS: [Target<Samples>; 11] = [
     Target::new("backups", |samples| &samples.backups, backups),
 ];
 
-/// Cursors and resume tokens: as text, and as bytes whose checksum is right.
+/// Fuzzes cursors and resume tokens, as text and as bytes with a valid checksum.
 fn tokens(samples: &Samples, rng: &mut Rng, bytes: &[u8]) {
     let text = match rng.below(3) {
         0 => String::from_utf8_lossy(bytes).into_owned(),
@@ -72,7 +72,7 @@ fn selectors(_: &Samples, _: &mut Rng, bytes: &[u8]) {
     }
 }
 
-/// A request line: what it means, and the message that its query makes.
+/// Fuzzes the routing of a request line and the parsing of its query.
 fn paths(samples: &Samples, _: &mut Rng, bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     let (verb, target) = text.split_once(' ').unwrap_or(("GET", &text));
@@ -92,7 +92,7 @@ fn paths(samples: &Samples, _: &mut Rng, bytes: &[u8]) {
     }
 }
 
-/// A body, for any of the methods that take one.
+/// Fuzzes the body of a random method that has one.
 fn bodies(_: &Samples, rng: &mut Rng, bytes: &[u8]) {
     let takers: Vec<&Method> = methods::all().iter().filter(|method| method.http.body).collect();
     let method = *rng.pick(&takers);
@@ -139,7 +139,7 @@ fn header_values(_: &Samples, rng: &mut Rng, bytes: &[u8]) {
     drop(crate::telemetry::trace::request(&map, "1-2-3", "rest", "h2"));
 }
 
-/// The header in which a node says on whose behalf it asks: bare, and encoded as it should be.
+/// Fuzzes the forwarding header, raw and base64-encoded.
 fn forwarded(_: &Samples, rng: &mut Rng, bytes: &[u8]) {
     let text = if rng.below(4) == 0 {
         bytes.to_vec()
@@ -151,7 +151,7 @@ fn forwarded(_: &Samples, rng: &mut Rng, bytes: &[u8]) {
     };
     if let Some(read) = Forwarded::decode(&value) {
         let again = Forwarded::decode(&read.encode().unwrap());
-        // What is written is longer than what was read where that left something out.
+        // Re-encoding adds omitted fields, so the result may exceed the length limit.
         assert!(again.is_none_or(|again| again == read));
     }
 }
@@ -178,7 +178,7 @@ fn frames(_: &Samples, rng: &mut Rng, bytes: &[u8]) {
     }
 }
 
-/// Entries of the log: what is read is applied, for whoever commits it commits it for every node.
+/// Fuzzes log entries. Every decoded entry is also applied, because all nodes must apply a committed entry.
 fn entries(samples: &Samples, _: &mut Rng, bytes: &[u8]) {
     let Ok(read) = codec::decode::<Entry>(Format::Entry, bytes) else {
         return;
@@ -215,7 +215,7 @@ fn decoders_survive_whatever_comes() {
     chaos_fuzz::run(&Samples::new(), &TARGETS, INPUTS);
 }
 
-/// The samples themselves are read, or nothing behind a first check would be reached.
+/// The samples must be valid, or the fuzzer would never get past the first check.
 #[test]
 fn samples_are_valid() {
     let samples = Samples::new();

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// What the changing begins with: everything in it is valid.
+/// Valid seed inputs for the fuzzer.
 pub(super) struct Samples {
     pub(super) mesh: MeshId,
     pub(super) router: Router,
@@ -150,7 +150,7 @@ impl Samples {
     }
 }
 
-/// A whole backup, with rows of a mesh in it.
+/// Builds a complete backup file.
 fn backup(state: &State) -> Vec<u8> {
     let mesh = &state.mesh;
     let header = Header {

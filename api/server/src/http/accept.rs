@@ -26,7 +26,7 @@ use crate::{
     telemetry::metrics::{CutLabels, GaugeGuard},
 };
 
-/// Backoff after a failed accept, which may be caused by a passing lack of resources.
+/// Backoff after a failed accept, which may be caused by a temporary lack of resources.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Connections beyond the limits that are kept free for nodes of other clusters.
@@ -174,7 +174,7 @@ impl Acceptor {
             () = self.pipeline.core.stop.cancelled() => return None,
         };
         if let Err(error) = &accepted {
-            tracing::debug!(%error, "a connection was not accepted");
+            tracing::debug!(%error, "cannot accept connection");
             tokio::select! {
                 () = tokio::time::sleep(ACCEPT_PAUSE) => {}
                 () = self.pipeline.core.stop.cancelled() => return None,
@@ -216,16 +216,16 @@ impl Acceptor {
     /// Waits for the connections to end, until shortly after the shutdown deadline.
     async fn end(&self, connections: &TaskTracker) {
         connections.close();
-        // Connections are bounded by themselves; the moment more is for their tasks to end.
+        // Connections enforce their own deadlines. The extra time lets their tasks finish.
         let late = async {
-            self.pipeline.core.over.cancelled().await;
+            self.pipeline.core.aborted.cancelled().await;
             tokio::time::sleep(2 * FLUSH_WITHIN).await;
         };
         tokio::select! {
             () = connections.wait() => {}
             () = late => tracing::warn!(
                 left = connections.len(),
-                "connections were left when the server stopped"
+                "connections still open at shutdown"
             ),
         }
     }

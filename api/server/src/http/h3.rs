@@ -1,5 +1,4 @@
-//! One HTTP/3 connection: the same requests through the same pipeline as over TCP, with a bound on everything that can be
-//! left hanging.
+//! Serves one HTTP/3 connection through the same pipeline as TCP, with a timeout on every wait.
 
 use std::{
     pin::pin,
@@ -38,22 +37,21 @@ use crate::{
     },
 };
 
-/// Requests of one connection that may end before their heads are whole, be malformed or too large. The library keeps a
-/// number for each as long as the connection lives, and nobody who means well does it more than now and then.
+/// Maximum number of aborted, malformed or oversized request heads per connection. The library keeps an id for each
+/// until the connection closes. Well-behaved clients rarely cause them.
 const FAULTS_MAX: usize = 1_000;
-/// How many times the largest header block is taken in before it is looked at: what is larger than the limit, up to
-/// this, is answered; what is larger still is cut off.
+/// Header blocks are buffered up to this multiple of the size limit. An oversized block within that gets an error
+/// response; a larger one is aborted.
 const HEADER_BLOCKS: usize = 2;
-/// How long a client has to take what was sent last and to close the connection by itself, beside the time that
-/// packets take.
+/// Time for a client to read the last data and close the connection itself, in addition to network delay.
 const LINGER: Duration = Duration::from_millis(250);
-/// How long requests are still taken after the client was asked to send no more, beside the time that packets take: it
-/// may have sent some before it heard of it.
-const NOTICE: Duration = Duration::from_millis(50);
+/// Time for which requests are still accepted after GOAWAY, in addition to network delay. The client may have sent some
+/// before receiving it.
+const GOAWAY_GRACE: Duration = Duration::from_millis(50);
 
 type Incoming = api_quic::Requests<ResponseChunk>;
 
-/// What the requests of one connection share.
+/// State shared by the requests of one connection.
 struct Requests {
     pipeline: Arc<Pipeline>,
     connection: Arc<Connection>,
@@ -62,38 +60,38 @@ struct Requests {
     faults: AtomicUsize,
 }
 
-/// One connection that is being served.
+/// Drives one connection.
 struct ConnectionDriver {
     incoming: Incoming,
     requests: Arc<Requests>,
     quic: quinn::Connection,
     phase: Phase,
-    /// When to look at it again.
-    look: Instant,
-    /// When to close it by force, once the client was asked to leave.
+    /// The time of the next check.
+    next_check: Instant,
+    /// The time at which the connection is forcibly closed, once shutdown has begun.
     close: Instant,
-    given_up: bool,
+    is_aborted: bool,
 }
 
-/// How far a connection is on its way out.
+/// The shutdown phase of a connection.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
     Open,
     /// The client was asked to send no more requests.
-    Noticed,
-    /// Further requests are refused; what is under way is finished.
-    Leaving,
+    GoAwaySent,
+    /// Further requests are refused, and those in flight finish.
+    Draining,
 }
 
-/// What happens to a connection next.
+/// The next action on a connection.
 enum Step {
-    GoOn,
-    /// The client is asked to leave. What is under way has this long.
-    Farewell(Duration),
-    /// No further request is taken.
+    Continue,
+    /// Send GOAWAY. Requests in flight have this long to finish.
+    GoAway(Duration),
+    /// Refuse further requests.
     Refuse,
-    /// Nothing is under way any more.
-    Over,
+    /// No request is in flight any more.
+    Drained,
     Close(Code),
 }
 
@@ -110,12 +108,12 @@ pub(crate) async fn run(
     };
     let code = loop {
         match serving.step(&stop, &standing).await {
-            Step::GoOn => {}
-            Step::Farewell(within) if serving.farewell(within).await => {}
+            Step::Continue => {}
+            Step::GoAway(within) if serving.go_away(within).await => {}
             Step::Refuse if serving.refuse().await => {}
-            Step::Farewell(_) | Step::Refuse => break Code::H3_NO_ERROR,
-            Step::Over => {
-                // Closing throws away what has not arrived, and whether it has nobody says.
+            Step::GoAway(_) | Step::Refuse => break Code::H3_NO_ERROR,
+            Step::Drained => {
+                // Closing discards undelivered data, and QUIC does not report whether it was delivered.
                 let _ = timeout(LINGER + 4 * quic.rtt(), quic.closed()).await;
                 break Code::H3_NO_ERROR;
             }
@@ -147,95 +145,95 @@ impl ConnectionDriver {
             requests: Arc::new(requests),
             quic: quic.clone(),
             phase: Phase::Open,
-            look: Instant::now(),
+            next_check: Instant::now(),
             close: Instant::now(),
-            given_up: false,
+            is_aborted: false,
         })
     }
 
-    /// Waits for what happens next.
+    /// Waits for the next event.
     async fn step(&mut self, stop: &CancellationToken, standing: &Standing) -> Step {
         let core = &self.requests.pipeline.core;
         let shutdown = Duration::from_millis(core.config.deadlines.shutdown_ms);
         tokio::select! {
             next = self.incoming.next() => match next {
                 Ok(Some(resolver)) => self.requests.take(resolver),
-                // The client takes its leave, and everything is answered.
-                Ok(None) => Step::Over,
+                // The client is closing, and every request has its response.
+                Ok(None) => Step::Drained,
                 Err(error) => {
                     if ended_badly(&error) {
                         self.requests.cut("error");
-                        tracing::debug!(address = %self.requests.connection.info.peer, %error, "a connection ended badly");
+                        tracing::debug!(address = %self.requests.connection.info.peer, %error, "connection failed");
                     }
                     Step::Close(Code::H3_NO_ERROR)
                 }
             },
-            () = self.requests.running.wait(), if self.phase == Phase::Leaving => Step::Over,
-            () = stop.cancelled(), if self.phase == Phase::Open => Step::Farewell(shutdown + FLUSH_WITHIN),
-            () = core.over.cancelled(), if !self.given_up => {
-                self.given_up = true;
+            () = self.requests.running.wait(), if self.phase == Phase::Draining => Step::Drained,
+            () = stop.cancelled(), if self.phase == Phase::Open => Step::GoAway(shutdown + FLUSH_WITHIN),
+            () = core.aborted.cancelled(), if !self.is_aborted => {
+                self.is_aborted = true;
                 self.close = Instant::now() + FLUSH_WITHIN;
                 Step::Refuse
             }
             () = standing.withdrawn(), if self.phase == Phase::Open => {
-                // What is under way was asked for while the certificate counted, and is answered.
+                // Requests in flight arrived while the certificate was trusted, so they are completed.
                 self.requests.cut("withdrawn");
-                Step::Farewell(shutdown)
+                Step::GoAway(shutdown)
             }
-            () = sleep_until(self.look) => self.looked(),
+            () = sleep_until(self.next_check) => self.on_timer(),
         }
     }
 
-    fn looked(&mut self) -> Step {
+    fn on_timer(&mut self) -> Step {
         match self.phase {
             Phase::Open => {}
-            Phase::Noticed => return Step::Refuse,
-            // Answers that are not whole are lost with the connection, and must not pass for an orderly end.
-            Phase::Leaving => return Step::Close(Code::H3_INTERNAL_ERROR),
+            Phase::GoAwaySent => return Step::Refuse,
+            // Incomplete responses are lost with the connection, so the close must not look clean.
+            Phase::Draining => return Step::Close(Code::H3_INTERNAL_ERROR),
         }
         match self
             .requests
             .connection
-            .look(&self.requests.pipeline.core.config.deadlines)
+            .check_timeouts(&self.requests.pipeline.core.config.deadlines)
         {
             Verdict::Fine(until) => {
-                self.look = until;
-                Step::GoOn
+                self.next_check = until;
+                Step::Continue
             }
             Verdict::Idle => {
                 self.requests.cut("idle");
-                Step::Farewell(CLOSE_WITHIN)
+                Step::GoAway(CLOSE_WITHIN)
             }
             Verdict::Stalled => {
                 self.requests.cut("stalled");
                 let address = self.requests.connection.info.peer;
-                tracing::info!(%address, "a client took nothing of an answer and was cut off");
+                tracing::info!(%address, "closed stalled connection: client is not reading its response");
                 Step::Close(Code::H3_EXCESSIVE_LOAD)
             }
         }
     }
 
-    /// Asks the client to send no more requests. Returns false if it cannot be asked.
-    async fn farewell(&mut self, within: Duration) -> bool {
-        self.phase = Phase::Noticed;
+    /// Asks the client to send no more requests. Returns false if GOAWAY cannot be sent.
+    async fn go_away(&mut self, within: Duration) -> bool {
+        self.phase = Phase::GoAwaySent;
         self.close = Instant::now() + within;
-        self.look = self.close.min(Instant::now() + NOTICE + 2 * self.quic.rtt());
+        self.next_check = self.close.min(Instant::now() + GOAWAY_GRACE + 2 * self.quic.rtt());
         matches!(
             timeout(CLOSE_WITHIN.min(within), self.incoming.ask_to_leave()).await,
             Ok(Ok(()))
         )
     }
 
-    /// Takes no further requests: the client may send them elsewhere. Returns false if it cannot be told.
+    /// Refuses further requests, which the client may send elsewhere. Returns false if GOAWAY cannot be sent.
     async fn refuse(&mut self) -> bool {
-        self.phase = Phase::Leaving;
-        self.look = self.close;
+        self.phase = Phase::Draining;
+        self.next_check = self.close;
         self.requests.running.close();
         matches!(timeout(FLUSH_WITHIN, self.incoming.refuse_further()).await, Ok(Ok(())))
     }
 }
 
-/// Turns away a connection for which there is no place.
+/// Closes a connection that exceeds a limit.
 pub(crate) fn refuse(quic: &quinn::Connection) {
     close(quic, Code::H3_EXCESSIVE_LOAD);
 }
@@ -244,12 +242,12 @@ fn close(quic: &quinn::Connection, code: Code) {
     quic.close(u32::try_from(code.value()).unwrap_or_default().into(), b"");
 }
 
-/// The largest header block that is taken in, and what is held of all that have not come to their end, in bytes.
+/// Returns the byte limit for one buffered header block, and for all incomplete blocks together.
 fn header_block_max(config: &Config) -> usize {
     (config.limits.header_bytes_max as usize).saturating_mul(HEADER_BLOCKS)
 }
 
-/// Whether a connection ended otherwise than by the client closing it.
+/// Returns true unless the client closed the connection cleanly.
 fn ended_badly(error: &ConnectionError) -> bool {
     let closed = matches!(
         error,
@@ -267,16 +265,16 @@ impl Requests {
         cut.get_or_create(&CutLabels { reason }).inc();
     }
 
-    /// Begins a request, unless too many were spoilt.
+    /// Starts a request, unless the connection has had too many faulty ones.
     fn take(self: &Arc<Self>, resolver: RequestResolver<api_quic::Connection, ResponseChunk>) -> Step {
         if self.faults.load(Ordering::Relaxed) > FAULTS_MAX {
             self.cut("faults");
             let address = self.connection.info.peer;
-            tracing::info!(%address, "a client broke off or spoilt too many requests and was cut off");
+            tracing::info!(%address, "closed connection: too many aborted or malformed requests");
             return Step::Close(Code::H3_EXCESSIVE_LOAD);
         }
         self.running.spawn(Arc::clone(self).request(resolver));
-        Step::GoOn
+        Step::Continue
     }
 
     async fn request(self: Arc<Self>, resolver: RequestResolver<api_quic::Connection, ResponseChunk>) {
@@ -292,30 +290,30 @@ impl Requests {
         let (send, receive) = stream.split();
         let body = Body::of_request(receive, request.headers());
         let request = request.map(|()| IncomingBody::from(body));
-        let answered = tokio::select! {
+        let result = tokio::select! {
             mut response = self.pipeline.serve(&self.connection, request) => {
                 if let Some(date) = date::header_value(self.pipeline.core.clock.wall_ms()) {
                     response.headers_mut().insert(header::DATE, date);
                 }
-                answer(send, response, &mut stopped).await
+                write_response(send, response, &mut stopped).await
             }
-            // Nobody waits for the answer any more: whatever is made of it goes with this.
+            // The client cancelled the request. Returning drops the handler.
             () = &mut stopped => return,
         };
-        match answered {
-            // Under way until all of it has arrived, in a task that holds nothing else.
+        match result {
+            // The request stays in flight until the whole response has arrived. The new task holds no other resources.
             Ok(true) => drop(self.running.spawn(stopped)),
             Ok(false) => {}
             Err(error) => {
-                tracing::debug!(address = %self.connection.info.peer, %error, "an answer was not sent to its end");
+                tracing::debug!(address = %self.connection.info.peer, %error, "cannot send complete response");
             }
         }
     }
 }
 
-/// Sends an answer. Whatever is left unsent when this returns is taken back as a whole, so that it does not look complete.
-/// Returns true if all of it was sent.
-async fn answer(
+/// Sends a response, and returns true if all of it was sent. Otherwise the stream is reset, so that a partial response
+/// does not look complete.
+async fn write_response(
     mut send: RequestStream<SendStream<ResponseChunk>, ResponseChunk>,
     response: Response<ResponseBody>,
     stopped: &mut Stopped,
@@ -332,7 +330,7 @@ async fn answer(
         let frame = tokio::select! {
             biased;
             frame = body.frame() => frame,
-            // A watch in which nothing happens would not notice otherwise.
+            // An idle watch would not notice the cancellation otherwise.
             () = &mut *stopped => return Ok(false),
         };
         let Some(frame) = frame else { break };

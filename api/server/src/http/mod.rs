@@ -10,12 +10,12 @@ use std::time::Duration;
 
 pub(crate) use self::accept::{Acceptor, QuicListener, TcpListener};
 
-/// How long a connection that was told to close may take.
+/// Time allowed for a graceful close.
 const CLOSE_WITHIN: Duration = Duration::from_secs(5);
 
-/// How long the last answers may take to leave once the server has given up what was under way.
+/// Time allowed for sending the last responses after the server has aborted the requests in flight.
 const FLUSH_WITHIN: Duration = Duration::from_millis(500);
 
-/// How long an HTTP/1.1 connection stays open when the server stops. It cannot refuse requests as HTTP/2 does with GOAWAY:
-/// one that was sent a moment ago is answered, and told to be the last.
+/// Time for which an HTTP/1.1 connection stays open when the server stops. HTTP/1.1 has no GOAWAY, so a request that
+/// was just sent gets a response with `Connection: close`.
 const LAST_REQUEST_WITHIN: Duration = Duration::from_millis(250);

@@ -1,4 +1,4 @@
-//! One connection: HTTP/2 or HTTP/1.1 as the client speaks, with a bound on everything that can be left hanging.
+//! Serves one HTTP/2 or HTTP/1.1 connection, with a timeout on every wait.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -27,26 +27,25 @@ use crate::{
     wire::body::IncomingBody,
 };
 
-/// How long a client that was told to leave may be silent while nothing is under way. One that is there answers within a round
-/// trip.
+/// Time for which a closing connection may be idle before it is dropped. A live client responds within a round trip.
 const SILENT_WITHIN: Duration = Duration::from_secs(2);
 
-/// How far a connection is on its way out.
+/// The shutdown phase of a connection.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
     Open,
-    /// The next answer is the last one.
+    /// The next response is the last one.
     LastRequest,
-    /// The client was told; what is under way is finished.
-    Leaving,
+    /// The client was asked to close, and requests in flight finish.
+    Draining,
 }
 
 /// Serves connections by the protocol that their clients have negotiated.
 pub(crate) struct Protocols {
-    /// Expects HTTP/2 from the first byte. While the protocol is still being found out, a connection cannot be closed in good
-    /// order: the client would not learn whether its first request was taken.
+    /// Expects HTTP/2 from the first byte. A connection cannot close gracefully during protocol detection, because the
+    /// client would not learn whether its first request was accepted.
     h2: Builder<TokioExecutor>,
-    /// Goes by the first bytes.
+    /// Detects the protocol from the first bytes.
     any: Builder<TokioExecutor>,
 }
 
@@ -74,13 +73,13 @@ fn builder(config: &Config) -> Builder<TokioExecutor> {
     builder
         .http1()
         .timer(TokioTimer::new())
-        // hyper counts from the end of the last request on, waiting included: what is stricter is looked after by
-        // `Connection::look`, which counts a head that does not end as idleness.
+        // hyper's timer starts at the end of the last request, so it includes idle time. `Connection::check_timeouts`
+        // enforces the stricter limits, and counts an incomplete head as idle.
         .header_read_timeout(ms(deadlines.idle_ms))
         .max_headers(limits.headers_max)
-        // Keeps pieces of answers as they are until they are written, so that what is held for them is held that long.
+        // Keeps response chunks uncopied until they are written, so that their guards live that long.
         .writev(true)
-        // Holds the whole head, so it bounds the head; hyper asks for at least 8 KiB.
+        // The buffer holds the whole head, so it limits the head's size. hyper requires at least 8 KiB.
         .max_buf_size(usize::try_from(limits.header_bytes_max).unwrap_or(usize::MAX).max(8192));
     builder
         .http2()
@@ -112,7 +111,7 @@ pub(crate) async fn run(
             let (pipeline, connection, stop) = (Arc::clone(&pipeline), Arc::clone(&connection), stop.clone());
             let multiplexed = request.version() == Version::HTTP_2;
             let request = request.map(IncomingBody::from);
-            // Boxed, so that its memory is given back when the answer begins: an answer may last for days.
+            // Boxed, so that its memory is freed when the response begins. A response may stream for days.
             Box::pin(async move {
                 let mut response = pipeline.serve(&connection, request).await;
                 if stop.is_cancelled() && !multiplexed {
@@ -128,61 +127,61 @@ pub(crate) async fn run(
     let serving = protocol.serve_connection(TokioIo::new(CopySmallBodies::new(stream)), service);
     tokio::pin!(serving);
     let cut = |reason| pipeline.core.metrics.cut.get_or_create(&CutLabels { reason }).inc();
-    let over = &pipeline.core.over;
+    let aborted = &pipeline.core.aborted;
     let mut phase = Phase::Open;
-    // When to look again, and when to close it by force once it is leaving.
-    let (mut look, mut close) = (Instant::now(), Instant::now());
-    let mut given_up = false;
+    // The time of the next check, and the time of the forced close once shutdown has begun.
+    let (mut next_check, mut close) = (Instant::now(), Instant::now());
+    let mut is_aborted = false;
     let standing = connection.standing();
     loop {
         tokio::select! {
             ended = coalesce::drive(serving.as_mut(), &connection.activity) => {
                 if let Err(error) = ended {
                     cut("error");
-                    tracing::debug!(address = %connection.info.peer, %error, "a connection ended badly");
+                    tracing::debug!(address = %connection.info.peer, %error, "connection failed");
                 }
                 return;
             }
             () = stop.cancelled(), if phase == Phase::Open => {
                 if connection.info.transport == Some(Transport::H2) {
                     serving.as_mut().graceful_shutdown();
-                    (phase, look) = (Phase::Leaving, Instant::now() + SILENT_WITHIN);
+                    (phase, next_check) = (Phase::Draining, Instant::now() + SILENT_WITHIN);
                     close = Instant::now() + shutdown + FLUSH_WITHIN;
                 } else {
-                    (phase, look) = (Phase::LastRequest, Instant::now() + LAST_REQUEST_WITHIN);
+                    (phase, next_check) = (Phase::LastRequest, Instant::now() + LAST_REQUEST_WITHIN);
                 }
             }
-            () = over.cancelled(), if !given_up => {
+            () = aborted.cancelled(), if !is_aborted => {
                 serving.as_mut().graceful_shutdown();
-                (phase, look) = (Phase::Leaving, Instant::now() + FLUSH_WITHIN);
-                (close, given_up) = (look, true);
+                (phase, next_check) = (Phase::Draining, Instant::now() + FLUSH_WITHIN);
+                (close, is_aborted) = (next_check, true);
             }
             () = standing.withdrawn(), if phase == Phase::Open => {
-                // What is under way was asked for while the certificate counted, and is answered.
+                // Requests in flight arrived while the certificate was trusted, so they are completed.
                 cut("withdrawn");
                 serving.as_mut().graceful_shutdown();
-                (phase, look) = (Phase::Leaving, Instant::now() + SILENT_WITHIN);
+                (phase, next_check) = (Phase::Draining, Instant::now() + SILENT_WITHIN);
                 close = Instant::now() + shutdown;
             }
-            () = sleep_until(look) => match phase {
-                Phase::Leaving if look >= close || connection.is_silent(SILENT_WITHIN) => return,
-                Phase::Leaving => look = close.min(Instant::now() + SILENT_WITHIN),
+            () = sleep_until(next_check) => match phase {
+                Phase::Draining if next_check >= close || connection.is_silent(SILENT_WITHIN) => return,
+                Phase::Draining => next_check = close.min(Instant::now() + SILENT_WITHIN),
                 Phase::LastRequest => {
                     serving.as_mut().graceful_shutdown();
-                    (phase, look) = (Phase::Leaving, Instant::now() + SILENT_WITHIN);
+                    (phase, next_check) = (Phase::Draining, Instant::now() + SILENT_WITHIN);
                     close = Instant::now() + shutdown + FLUSH_WITHIN;
                 }
-                Phase::Open => match connection.look(deadlines) {
-                    Verdict::Fine(until) => look = until,
+                Phase::Open => match connection.check_timeouts(deadlines) {
+                    Verdict::Fine(until) => next_check = until,
                     Verdict::Idle => {
                         cut("idle");
                         serving.as_mut().graceful_shutdown();
-                        (phase, look) = (Phase::Leaving, Instant::now() + SILENT_WITHIN);
+                        (phase, next_check) = (Phase::Draining, Instant::now() + SILENT_WITHIN);
                         close = Instant::now() + CLOSE_WITHIN;
                     }
                     Verdict::Stalled => {
                         cut("stalled");
-                        tracing::info!(address = %connection.info.peer, "a client took nothing of an answer and was cut off");
+                        tracing::info!(address = %connection.info.peer, "closed stalled connection: client is not reading its response");
                         return;
                     }
                 },

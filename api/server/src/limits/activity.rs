@@ -1,4 +1,4 @@
-//! What is under way on one connection, for whoever decides whether it may stay open.
+//! Tracks a connection's requests and writes, for the idle and stall timeouts.
 
 use std::{
     collections::BTreeMap,
@@ -18,28 +18,28 @@ use tokio::{
     time::Instant,
 };
 
-/// What is under way on one connection.
+/// The requests and pending writes of one connection.
 pub(crate) struct Activity {
-    under_way: AtomicUsize,
-    /// When the last request ended.
+    requests: AtomicUsize,
+    /// The time at which the last request ended.
     last: Mutex<Instant>,
-    /// Since when the stream has taken nothing of what it was given to write.
+    /// The time since which the stream has accepted no writes.
     blocked: Mutex<Option<Instant>>,
     unwritten: Mutex<WriteBacklog>,
 }
 
-/// Pieces of answers that were handed to HTTP and have not left: the client's window is closed, or its stream blocked.
+/// Response chunks handed to HTTP but not yet written, because the client's window is closed or its stream is blocked.
 #[derive(Default)]
 struct WriteBacklog {
     next: u64,
-    /// When each last lost a byte.
+    /// The time of each chunk's last progress.
     moved: BTreeMap<u64, Instant>,
 }
 
-/// Something under way on a connection; over when dropped.
+/// Marks a connection as busy until it is dropped.
 pub(crate) struct ActivityGuard(Arc<Activity>);
 
-/// One piece of an answer on its way; gone when dropped.
+/// Tracks one unwritten response chunk until it is dropped.
 pub(crate) struct WriteGuard {
     activity: Arc<Activity>,
     piece: u64,
@@ -48,30 +48,30 @@ pub(crate) struct WriteGuard {
 impl Activity {
     pub(crate) fn new() -> Arc<Self> {
         Arc::new(Self {
-            under_way: AtomicUsize::new(0),
+            requests: AtomicUsize::new(0),
             last: Mutex::new(Instant::now()),
             blocked: Mutex::new(None),
             unwritten: Mutex::default(),
         })
     }
 
-    /// Something begins.
+    /// Marks the start of a request.
     pub(crate) fn begin(self: &Arc<Self>) -> ActivityGuard {
-        self.under_way.fetch_add(1, Ordering::Relaxed);
+        self.requests.fetch_add(1, Ordering::Relaxed);
         ActivityGuard(Arc::clone(self))
     }
 
     /// Returns the number of requests in flight.
     pub(crate) fn in_flight(&self) -> usize {
-        self.under_way.load(Ordering::Relaxed)
+        self.requests.load(Ordering::Relaxed)
     }
 
-    /// Since when nothing has been under way.
+    /// Returns the time since which no request has been in flight.
     pub(crate) fn idle_since(&self) -> Option<Instant> {
-        (self.under_way.load(Ordering::Relaxed) == 0).then(|| *self.last.lock())
+        (self.requests.load(Ordering::Relaxed) == 0).then(|| *self.last.lock())
     }
 
-    /// Since when something that should be written has not moved.
+    /// Returns the time since which a pending write has made no progress.
     pub(crate) fn stalled_since(&self) -> Option<Instant> {
         let blocked = *self.blocked.lock();
         let piece = self.unwritten.lock().moved.values().min().copied();
@@ -91,8 +91,8 @@ impl Activity {
 }
 
 impl ActivityGuard {
-    /// Begins to watch a piece of the answer.
-    pub(crate) fn leaving(&self) -> WriteGuard {
+    /// Starts tracking a response chunk.
+    pub(crate) fn track_write(&self) -> WriteGuard {
         let mut unwritten = self.0.unwritten.lock();
         let piece = unwritten.next;
         unwritten.next += 1;
@@ -105,7 +105,7 @@ impl ActivityGuard {
 }
 
 impl WriteGuard {
-    /// Some of the piece has been written.
+    /// Records that part of the chunk was written.
     pub(crate) fn moved(&self) {
         if let Some(moved) = self.activity.unwritten.lock().moved.get_mut(&self.piece) {
             *moved = Instant::now();
@@ -122,11 +122,11 @@ impl Drop for WriteGuard {
 impl Drop for ActivityGuard {
     fn drop(&mut self) {
         *self.0.last.lock() = Instant::now();
-        self.0.under_way.fetch_sub(1, Ordering::Relaxed);
+        self.0.requests.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-/// A stream that notes when it takes no more.
+/// A stream that records when its writes block.
 pub(crate) struct MonitoredStream {
     stream: BoxStream,
     activity: Arc<Activity>,
@@ -182,12 +182,12 @@ mod tests {
     use tokio::io::AsyncWriteExt;
 
     #[tokio::test(start_paused = true)]
-    async fn what_does_not_move_is_seen() {
+    async fn chunk_without_progress_is_reported_as_stalled() {
         let activity = Activity::new();
         let began = Instant::now();
         let busy = activity.begin();
         assert!(activity.idle_since().is_none() && activity.stalled_since().is_none());
-        let (one, two) = (busy.leaving(), busy.leaving());
+        let (one, two) = (busy.track_write(), busy.track_write());
         tokio::time::advance(Duration::from_secs(5)).await;
         one.moved();
         assert_eq!(activity.stalled_since(), Some(began));
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_stream_that_takes_nothing_is_seen() {
+    async fn blocked_stream_is_reported_as_stalled() {
         let activity = Activity::new();
         let (near, _far) = tokio::io::duplex(8);
         let mut watched = MonitoredStream::new(Box::new(near), Arc::clone(&activity));

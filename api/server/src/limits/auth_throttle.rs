@@ -1,8 +1,8 @@
 //! Limits the signature checks that bad tokens from one address can cause.
 //!
-//! Only the check tells a valid token from a forged one, so a limit by address alone would lock out valid clients behind a NAT.
-//! The address's token bucket therefore applies only to connections on probation, which follows a bad token.
-//! Reconnecting gains one check and costs a TLS handshake.
+//! Only the check distinguishes a valid token from a forged one. A limit by address alone would lock out valid clients
+//! behind a NAT. The address's token bucket therefore applies only to connections on probation, which follows a bad
+//! token. Reconnecting gains one check and costs a TLS handshake.
 
 use std::{net::SocketAddr, time::Duration};
 

@@ -16,13 +16,13 @@ use crate::{Limits, config::Deadlines};
 /// Maximum number of anonymous health watches per connection. Further ones need a credential.
 const HEALTH_WATCHES_MAX: usize = 4;
 
-/// A connection and what is under way on it.
+/// A connection with its activity and limits.
 pub(crate) struct Connection {
     pub(crate) info: ConnInfo,
     pub(crate) activity: Arc<Activity>,
     pub(crate) probation: Probation,
     pub(crate) health_watches: Arc<Quota<()>>,
-    /// Its part of its address's share, until it has carried an authenticated request.
+    /// Permits from its address's quota, held until its first authenticated request.
     anonymous: Mutex<Option<AnonymousPermits>>,
 }
 
@@ -65,9 +65,9 @@ impl AnonymousWatchers {
 pub(crate) enum Verdict {
     /// The connection stays open. The next check is due at this time.
     Fine(Instant),
-    /// Nothing has been under way for too long.
+    /// No request has been in flight for too long.
     Idle,
-    /// The client does not take what it asked for.
+    /// The client is not reading its response.
     Stalled,
 }
 
@@ -102,14 +102,14 @@ impl Connection {
         identity.map_or_else(Standing::default, |identity| identity.standing.clone())
     }
 
-    /// Returns true if nothing has been under way for this long, and no answer is left to send.
+    /// Returns true if no request has been in flight for this long, and no response is left to send.
     pub(crate) fn is_silent(&self, within: Duration) -> bool {
         let idle = self.activity.idle_since();
         self.activity.stalled_since().is_none() && idle.is_some_and(|since| since.elapsed() >= within)
     }
 
     /// Checks whether the connection has been idle or stalled for too long.
-    pub(crate) fn look(&self, deadlines: &Deadlines) -> Verdict {
+    pub(crate) fn check_timeouts(&self, deadlines: &Deadlines) -> Verdict {
         let now = Instant::now();
         let write = Duration::from_millis(deadlines.write_ms);
         let written_by = self.activity.stalled_since().unwrap_or(now) + write;

@@ -37,7 +37,7 @@ impl<K: Eq + Hash + Clone> Quota<K> {
         })
     }
 
-    /// One more for `key`; none where it holds all that it may.
+    /// Takes a permit for `key`. Returns `None` if its quota is exhausted.
     pub(crate) fn take(self: &Arc<Self>, key: K) -> Option<QuotaPermit<K>> {
         if self.most == 0 {
             return None;
@@ -56,10 +56,10 @@ impl<K: Eq + Hash + Clone> Quota<K> {
 }
 
 impl Quota<String> {
-    /// One more for a principal.
+    /// Takes a permit for a principal.
     ///
     /// # Errors
-    /// `rate_limited` where it holds all that it may.
+    /// `rate_limited`, if its quota is exhausted.
     pub(crate) fn take_of(
         self: &Arc<Self>,
         principal: &str,
@@ -69,7 +69,7 @@ impl Quota<String> {
         self.take(principal.to_owned()).ok_or_else(|| {
             Error::new(
                 Code::RateLimited,
-                format!("`{principal}` has its whole share of {what} at this node under way"),
+                format!("`{principal}` has reached its limit of concurrent {what} at this node"),
             )
             .with(|problem| {
                 (problem.measured, problem.limit) = (self.most.to_string(), self.most.to_string());
@@ -92,8 +92,8 @@ impl<K: Eq + Hash> Drop for QuotaPermit<K> {
     }
 }
 
-/// What connections of one party have in common: an IPv4 address, or the /64 network of an IPv6 address, since whoever
-/// has one address of it usually has all.
+/// Returns the key that groups one client's connections: its IPv4 address, or the /64 network of its IPv6 address. A
+/// host usually controls a whole /64.
 pub(crate) fn client_network(address: SocketAddr) -> IpAddr {
     match address.ip().to_canonical() {
         IpAddr::V6(address) => IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() & !u128::from(u64::MAX))),
@@ -176,7 +176,7 @@ impl Pool {
                 let mut reserves = admin_reserve.into_iter().chain([&self.general_reserve]);
                 let (permit, share) = reserves
                     .find_map(|reserve| reserve.take(holder.subject))
-                    .ok_or_else(|| full(&format!("too many {what} are under way at this node"), retry_after_ms))?;
+                    .ok_or_else(|| full(&format!("too many concurrent {what} at this node"), retry_after_ms))?;
                 (permit, Some(share))
             }
         };
@@ -204,15 +204,15 @@ impl PermitPools {
         }
     }
 
-    /// A permit for a request of a known caller.
+    /// Returns a permit for an authenticated request.
     ///
     /// # Errors
-    /// `rate_limited` where the caller's share is used up, `resource_exhausted` where all permits are taken.
+    /// `rate_limited` if the caller's share is used up, or `resource_exhausted` if all permits are taken.
     pub(crate) fn request(&self, holder: PermitHolder<'_>) -> Result<Permit, Error> {
         self.requests.take(holder, "requests", 100)
     }
 
-    /// A permit for a long poll.
+    /// Returns a permit for a long poll.
     ///
     /// # Errors
     /// As [`PermitPools::request`].
@@ -220,7 +220,7 @@ impl PermitPools {
         self.long_polls.take(holder, "long polls", 1_000)
     }
 
-    /// A permit for a watch.
+    /// Returns a permit for a watch.
     ///
     /// # Errors
     /// As [`PermitPools::request`].
@@ -235,7 +235,7 @@ impl PermitPools {
     pub(crate) fn anonymous(&self) -> Result<Permit, Error> {
         let permit = Arc::clone(&self.anonymous).try_acquire_owned();
         let permit =
-            permit.map_err(|_| full("too many requests without a credential are under way at this node", 100))?;
+            permit.map_err(|_| full("too many concurrent requests without a credential at this node", 100))?;
         Ok(Permit {
             _share: None,
             _reserve_share: None,
@@ -249,7 +249,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shares_are_given_back_and_forgotten() {
+    fn dropped_permits_are_released_and_their_keys_removed() {
         let shares = Quota::new(2);
         let (one, two) = (shares.take("a"), shares.take("a"));
         assert!(one.is_some() && two.is_some());
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn a_party_is_an_address_or_a_network() {
+    fn clients_are_grouped_by_ipv4_address_or_ipv6_network() {
         let client_network = |text: &str| client_network(text.parse().unwrap());
         assert_eq!(client_network("10.0.0.1:1"), client_network("[::ffff:10.0.0.1]:2"));
         assert_ne!(client_network("10.0.0.1:1"), client_network("10.0.0.2:1"));

@@ -8,12 +8,12 @@ use tokio::time::Instant;
 
 use crate::{Error, Limits};
 
-/// The most principals that are remembered. Only those who asked for something within the last moments are.
+/// Maximum number of tracked keys. Only recently active keys need an entry.
 const PRINCIPALS_MAX: usize = 65_536;
 
-/// The buckets of all principals.
+/// A token bucket per principal.
 pub(crate) struct RateLimiter {
-    /// What one request takes out of a bucket, as the time in which that much flows in; zero where there is no limit.
+    /// The time to refill one token; zero if there is no limit.
     each: Duration,
     per_second: u64,
     burst: u32,
@@ -75,10 +75,10 @@ impl RateLimiter {
         }
     }
 
-    /// Takes one request out of a principal's bucket.
+    /// Takes one token from a principal's bucket.
     ///
     /// # Errors
-    /// `rate_limited`, saying when there is one again.
+    /// `rate_limited`, with the time until the next token.
     pub(crate) fn take(&self, principal: &str, now: Instant) -> Result<(), Error> {
         self.try_take(principal, now)
             .map_err(|wait| self.refusal(principal, wait))
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_burst_then_the_rate() {
+    fn burst_is_allowed_and_then_the_rate_applies() {
         let (rates, start) = (rates(100, 3), Instant::now());
         for _ in 0..3 {
             rates.take("a", start).unwrap();
@@ -133,7 +133,7 @@ mod tests {
         assert_eq!(refused.code(), Code::RateLimited);
         assert!(refused.is_retryable());
         assert_eq!(refused.problem().retry_after_ms, 10);
-        // Others are served meanwhile, and refusals take nothing out.
+        // Other principals are unaffected, and rejected requests take no token.
         rates.take("b", start).unwrap();
         let later = start + Duration::from_millis(10);
         rates.take("a", later).unwrap();
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn no_limit_counts_nobody_and_memory_is_bounded() {
+    fn zero_rate_tracks_no_keys_and_memory_is_bounded() {
         let (none, start) = (rates(0, 1), Instant::now());
         (0..1_000).for_each(|_| none.take("a", start).unwrap());
         assert!(none.buckets.full_at.lock().is_empty());

@@ -1,4 +1,4 @@
-//! The one way of a mutation: options, dry run or commit, and the answer rebuilt from what was committed.
+//! The path of every mutation: parse options, commit or dry-run, and build the response from the committed unit.
 
 mod context;
 mod options;
@@ -28,7 +28,7 @@ use crate::{
 
 pub(crate) use self::{context::MutationContext, options::Mutation};
 
-/// What is so hard to take back that its target has to be named again.
+/// Actions that are hard to undo, so the client must confirm the target's name.
 const SEVERE: &[&str] = &[
     "clusters.promote",
     "clusters.demote",
@@ -46,9 +46,9 @@ pub(crate) struct MutationResult {
     plan_body: Option<Record>,
     revision: Revision,
     replayed: bool,
-    /// With a dry run: who would have to agree before it takes effect.
+    /// For a dry run: the approvers that the mutation would need.
     approvers: Approvers,
-    /// With a dry run: what it looked at.
+    /// For a dry run: the checks and changes.
     pub(crate) preview: Option<v1::Preview>,
 }
 
@@ -61,13 +61,13 @@ impl MutationResult {
     }
 }
 
-/// The record that a mutation is answered with.
+/// Identifies the record that a mutation returns.
 enum ResponseRecord {
-    /// The one that it speaks of.
+    /// The command's target.
     Target(Kind, String),
-    /// The operation that it begins.
-    Begun,
-    /// The rebalance plan that it creates.
+    /// The operation that the command starts.
+    NewOperation,
+    /// The rebalance plan that the command creates.
     NewPlan,
 }
 
@@ -81,34 +81,34 @@ impl ResponseRecord {
         }
         match command.handler().target() {
             Some((kind, id)) => Self::Target(kind, id),
-            None => Self::Begun,
+            None => Self::NewOperation,
         }
     }
 
-    /// Kind and id, as a unit that was applied has made them known.
+    /// Returns the record's kind and id, given the position of the applied unit.
     fn at(&self, position: Position) -> (Kind, String) {
         match self {
             Self::Target(kind, id) => (*kind, id.clone()),
-            Self::Begun => (Kind::Operation, OperationId::at(position).to_string()),
+            Self::NewOperation => (Kind::Operation, OperationId::at(position).to_string()),
             Self::NewPlan => (Kind::Plan, PlanId::at(position).to_string()),
         }
     }
 }
 
-/// The failure of a request that was committed, but whose answer could not be put together.
-fn committed_without_answer(revision: Revision, error: &Error) -> Error {
+/// Returns the error for a request that was committed but whose response could not be built.
+fn committed_without_response(revision: Revision, error: &Error) -> Error {
     let code = match error.code() {
         Code::DeadlineExceeded => Code::DeadlineExceeded,
         _ => Code::Internal,
     };
     Error::uncertain(
         code,
-        format!("committed at revision {revision}, but the answer could not be made: {error}"),
+        format!("committed at revision {revision}, but cannot build the response: {error}"),
     )
 }
 
 impl Core {
-    /// Carries a mutation out, or says what it would come to.
+    /// Commits a mutation, or previews it in a dry run.
     pub(crate) async fn mutate<R: Mutation, A: FromRecord>(
         &self,
         request: tonic::Request<R>,
@@ -119,7 +119,7 @@ impl Core {
         let answer = self.mutate_inner(&call, metadata.as_ref(), message, command).await;
         answer.map_err(|error| {
             if let Code::RateLimited | Code::ResourceExhausted | Code::Internal = error.code() {
-                tracing::warn!(request_id = %call.request_id, %error, "a mutation was refused");
+                tracing::warn!(request_id = %call.request_id, %error, "mutation rejected");
             }
             error.into_status(&call.request_id)
         })
@@ -134,18 +134,18 @@ impl Core {
     ) -> Result<tonic::Response<A>, Error> {
         let context = self.prepare(call, headers, &mut message)?;
         let command = command(message).inspect_err(|error| {
-            // A rule that is looked at before apply, which therefore cannot tell the trail of it.
+            // This rule was checked before apply, so apply cannot record it in the audit trail.
             if error.code() == Code::Rule && !context.is_dry_run() {
                 self.note_refusal(call.audit_source(), &call.method.action, String::new(), error);
             }
         })?;
-        let answered = self.execute(&context, command).await?;
-        let body = match &answered.plan_body {
-            Some(body) => A::from_head_and_body(&answered.record, body),
-            None => A::from_record(&answered.record),
+        let mutation_result = self.execute(&context, command).await?;
+        let body = match &mutation_result.plan_body {
+            Some(body) => A::from_head_and_body(&mutation_result.record, body),
+            None => A::from_record(&mutation_result.record),
         };
-        let body = body.ok_or_else(|| Error::internal("a record of another kind than the answer's"))?;
-        Ok(self.respond(call, answered, body))
+        let body = body.ok_or_else(|| Error::internal("the record's kind does not match the response type"))?;
+        Ok(self.respond(call, mutation_result, body))
     }
 
     /// Checks the confirmation, then commits a command or makes its dry run.
@@ -175,11 +175,11 @@ impl Core {
             self.handle.read(Consistency::Linearizable, call.deadline).await?;
         }
         let request = context.request(command, &self.handle.view().state().mesh);
-        let answered = match options.dry_run {
+        let mutation_result = match options.dry_run {
             true => self.preview(call, request, &named, &confirms).await,
             false => self.commit(call, request, &named).await,
         };
-        answered.map_err(|error| match error.code() {
+        mutation_result.map_err(|error| match error.code() {
             Code::AlreadyExists if context.lacks_etag => error.if_match_required(),
             Code::EtagMismatch => context.explain_mismatch(error),
             _ => error.of_change(context.is_repeatable()),
@@ -187,41 +187,41 @@ impl Core {
     }
 
     /// Adds the metadata of a mutation to its response.
-    pub(crate) fn respond<A>(&self, call: &Call, answered: MutationResult, body: A) -> tonic::Response<A> {
-        let mut metadata = self.position_headers(answered.revision);
-        headers::put_etag(&mut metadata, answered.record.meta().etag());
+    pub(crate) fn respond<A>(&self, call: &Call, mutation_result: MutationResult, body: A) -> tonic::Response<A> {
+        let mut metadata = self.position_headers(mutation_result.revision);
+        headers::put_etag(&mut metadata, mutation_result.record.meta().etag());
         let mut extensions = http::Extensions::new();
-        if let Some(preview) = answered.preview {
+        if let Some(preview) = mutation_result.preview {
             preview::attach(&mut metadata, &mut extensions, preview);
         } else if let Some(lease) = self.lease_since(call.received) {
             metadata.insert(names::LEASE_MS, headers::milliseconds(lease));
         }
-        if answered.approvers != Approvers::None {
+        if mutation_result.approvers != Approvers::None {
             metadata.insert(
                 headers::APPROVAL_NEEDED,
-                HeaderValue::from_static(answered.approvers.word()),
+                HeaderValue::from_static(mutation_result.approvers.word()),
             );
         }
-        if answered.replayed {
+        if mutation_result.replayed {
             self.metrics.replayed.inc();
             metadata.insert(REPLAYED, HeaderValue::from_static("true"));
         }
         tonic::Response::from_parts(MetadataMap::from_headers(metadata), body, extensions)
     }
 
-    /// Proposes a request. If the server has to end before it is committed, the error leaves open what comes of it.
+    /// Proposes a request. If the server stops before the commit, the error reports an unknown outcome.
     async fn propose(&self, request: Request, deadline: Instant) -> Result<Committed, raft::Error> {
         tokio::select! {
             biased;
             committed = self.handle.propose(request, deadline) => committed,
-            () = self.over.cancelled() => Err(raft::Error::Unavailable {
+            () = self.aborted.cancelled() => Err(raft::Error::Unavailable {
                 reason: "this node stopped before the change was committed".to_owned(),
                 maybe_applied: true,
             }),
         }
     }
 
-    /// Commits and rebuilds the answer.
+    /// Commits a request and builds its result.
     async fn commit(&self, call: &Call, request: Request, named: &ResponseRecord) -> Result<MutationResult, Error> {
         let committed = self.propose(request, call.deadline).await?;
         let recorded = match committed.answer {
@@ -232,14 +232,14 @@ impl Core {
             | Answer::Cluster(_)
             | Answer::Batch(_)
             | Answer::Seed(_) => {
-                return Err(Error::internal("a command was answered as something else"));
+                return Err(Error::internal("unexpected result type for a command"));
             }
         };
         let revision = recorded.unit.position.revision;
         match &recorded.unit.outcome {
             Outcome::Applied { .. } => {
                 let result = self.result_of(call, &recorded, named).await;
-                result.map_err(|error| committed_without_answer(revision, &error))
+                result.map_err(|error| committed_without_response(revision, &error))
             }
             Outcome::Rejected(rejection) => Err(rejection.clone().into()),
             Outcome::Staged { approval, .. } => Err(self.staged(call, &recorded, approval).await),
@@ -270,7 +270,7 @@ impl Core {
         })
     }
 
-    /// The answer that the first attempt was given, from its own revision.
+    /// Rebuilds the result of the first attempt from its revision.
     async fn replay(&self, call: &Call, of: Revision, named: &ResponseRecord) -> Result<MutationResult, Error> {
         let view = self.handle.view();
         let read = {
@@ -279,10 +279,10 @@ impl Core {
         };
         let first = self.history.read(&call.request_id, call.deadline, read).await?;
         let Some(first) = first else {
-            let detail = format!("the first attempt was answered at revision {of}, whose history is gone");
+            let detail = format!("cannot replay the first attempt: its revision {of} was compacted");
             return Err(Error::new(Code::Compacted, detail)
                 .with(|problem| problem.revision = view.oldest().0)
-                .hint("read the record to see what it is now"));
+                .hint("read the record to see its current state"));
         };
         match &first.unit.outcome {
             Outcome::Applied { .. } => Ok(MutationResult {
@@ -291,12 +291,12 @@ impl Core {
             }),
             Outcome::Rejected(rejection) => Err(Error::from(rejection.clone()).replayed()),
             Outcome::Staged { approval, .. } => Err(self.staged(call, &first, approval).await.replayed()),
-            Outcome::Replayed { .. } => Err(Error::internal("a retry leads to another retry")),
+            Outcome::Replayed { .. } => Err(Error::internal("a replayed request refers to another replay")),
         }
     }
 
-    /// The answer where a request waits for a second person, or did when it was made first under the same key.
-    pub(crate) async fn waits(&self, call: &Call, answer: &Answer) -> Option<Error> {
+    /// Returns `pending_approval` if the request, or its first attempt with the same idempotency key, was staged.
+    pub(crate) async fn pending_approval_error(&self, call: &Call, answer: &Answer) -> Option<Error> {
         let Answer::Recorded(recorded) = answer else {
             return None;
         };
@@ -315,18 +315,18 @@ impl Core {
         }
     }
 
-    /// The answer to a request that waits for a second person.
+    /// Returns the `pending_approval` error for a staged request.
     async fn staged(&self, call: &Call, recorded: &Recorded, id: &ApprovalId) -> Error {
         match self.record_of(call, recorded, Kind::Approval, id.as_str()).await {
             Ok(record) => v1::Approval::from_record(&record).map_or_else(
-                || Error::internal("a request for approval of another kind"),
+                || Error::internal("the staged record is not an approval request"),
                 Error::pending_approval,
             ),
-            Err(error) => committed_without_answer(recorded.unit.position.revision, &error),
+            Err(error) => committed_without_response(recorded.unit.position.revision, &error),
         }
     }
 
-    /// The target as an applied unit left it: changed by it, or as it was where nothing had to change.
+    /// Returns a record as of an applied unit, even if the unit did not change it.
     async fn record_of(&self, call: &Call, recorded: &Recorded, kind: Kind, id: &str) -> Result<Record, Error> {
         if let Some(record) = history::changed(recorded, kind, id) {
             return Ok(record);
@@ -342,7 +342,7 @@ impl Core {
         found.ok_or_else(|| Error::not_found(kind.word(), id))
     }
 
-    /// Returns the stamp of a command that is only tried on a state.
+    /// Returns the stamp for a command that is only previewed.
     pub(crate) fn stamp(&self, state: &State) -> Stamp {
         Stamp {
             mesh_time_ms: state.mesh.stamp().mesh_time_ms,
@@ -350,7 +350,7 @@ impl Core {
         }
     }
 
-    /// What the request would come to at the mesh's position now.
+    /// Previews the request on the current state.
     async fn preview(
         &self,
         call: &Call,
@@ -370,7 +370,7 @@ impl Core {
             | Answer::Cluster(_)
             | Answer::Batch(_)
             | Answer::Seed(_) => {
-                return Err(Error::internal("a preview was answered as something else"));
+                return Err(Error::internal("unexpected result type for a preview"));
             }
         };
         let needs = if preview.approvers == Approvers::None {
@@ -386,7 +386,7 @@ impl Core {
         let (kind, id) = named.at(recorded.unit.position);
         let find = |kind| history::changed(recorded, kind, &id).or_else(|| state.mesh.record(kind, &id));
         let record = find(kind).ok_or_else(|| Error::not_found(kind.word(), &id))?;
-        // Nobody has to agree to what changes nothing.
+        // A request that changes nothing needs no approval.
         let changes = !recorded.unit.changes().is_empty();
         Ok(MutationResult {
             record,

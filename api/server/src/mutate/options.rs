@@ -1,4 +1,4 @@
-//! What every mutation can say beside what it changes, from the message and from headers.
+//! Options common to all mutations, taken from the message and from headers.
 
 use http::{HeaderMap, header};
 use proto::{codes::Code, v1};
@@ -12,7 +12,7 @@ use crate::{
     },
 };
 
-/// What every mutation of the mesh can say beside what it changes.
+/// Options common to all mutations of the mesh.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub(crate) struct Options {
     pub(super) reason: String,
@@ -100,7 +100,7 @@ mutations! {
 }
 
 impl Options {
-    /// Adds what the headers say.
+    /// Merges in the options from headers.
     pub(super) fn merge(self, headers: &HeaderMap) -> Result<Self, Error> {
         let given = EtagList::from_header(headers, &header::IF_MATCH)?;
         let body = self.if_match;
@@ -111,8 +111,8 @@ impl Options {
             ));
         }
         Ok(Self {
-            reason: headers::words(headers, REASON, "reason", &self.reason)?.into_owned(),
-            ticket: headers::words(headers, TICKET, "ticket", &self.ticket)?.into_owned(),
+            reason: headers::audit_text(headers, REASON, "reason", &self.reason)?.into_owned(),
+            ticket: headers::audit_text(headers, TICKET, "ticket", &self.ticket)?.into_owned(),
             dry_run: headers::dry_run(headers, self.dry_run)?,
             if_match: if given.is_empty() { body } else { given },
             if_none_match: EtagList::from_header(headers, &header::IF_NONE_MATCH)?,
@@ -137,10 +137,10 @@ impl Options {
         !self.if_none_match.is_empty() && !self.if_none_match.is_wildcard()
     }
 
-    /// Hash over method, target, body and conditions: the same request over REST and gRPC has the same.
+    /// Hashes method, target, body and conditions. A request has the same hash over REST and gRPC.
     ///
-    /// A retry may reach a node of another release. So the parts stay as they are, in their order; one that comes later
-    /// follows them, and only if it is given.
+    /// A retry may reach a node of another release, so the existing parts and their order must not change. A new part
+    /// goes last, and only if it is set.
     pub(super) fn request_hash(&self, path: &str, body: &[u8], conditions: &Conditions) -> statemachine::Hash {
         let revision = self.if_revision.to_be_bytes();
         let absent = [u8::from(conditions.if_absent)];
@@ -159,25 +159,25 @@ impl Options {
         request_hash(&parts)
     }
 
-    /// What makes an operation is no change of one record, so no ETag can be meant.
+    /// Rejects ETag conditions on a command that starts an operation, because it has no single target record.
     pub(super) fn check_no_etag(&self, conditions: &Conditions) -> Result<(), Error> {
         if conditions.if_match.is_none() && !conditions.if_absent && !self.excludes_etags() {
             return Ok(());
         }
         let why =
-            "this changes several records, so no one ETag can be meant: use `ifRevision`, or name what is expected";
+            "cannot use an ETag: the request changes several records; use `ifRevision`, or list the expected records";
         Err(Error::invalid("ifMatch", why))
     }
 
-    /// A confirmation has to name the target, where one is given.
+    /// Checks that the confirmation, if given, names the target. A `severe` action requires one, except in a dry run.
     pub(super) fn check_confirmation(&self, target: &str, severe: bool) -> Result<(), Error> {
         if self.confirm == target || self.confirm.is_empty() && (!severe || self.dry_run) {
             return Ok(());
         }
         if self.confirm.is_empty() {
-            let detail = format!("this is hard to take back: `confirm` has to name `{target}`");
+            let detail = format!("this action is hard to undo: `confirm` must name `{target}`");
             let hint = format!(
-                "look at it with a dry run first, then send `\"confirm\": \"{target}\"` (`--confirm {target}`)"
+                "preview it with a dry run first, then send `\"confirm\": \"{target}\"` (`--confirm {target}`)"
             );
             let needed = format!("confirm: {target}");
             return Err(Error::new(Code::ConfirmationRequired, detail)
@@ -232,7 +232,7 @@ mod tests {
         assert_eq!(other.merge(&headers).unwrap_err().problem().field, "ifMatch");
     }
 
-    /// Hashes of the first release: a retry is recognised by nodes of every later one.
+    /// Nodes of every later release must recognise a retry by the first release's hash.
     #[test]
     fn request_hashes_are_those_of_the_first_release() {
         let body = |mut message: v1::PatchPeerRequest| {
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_confirmation_has_to_fit() {
+    fn confirmation_must_name_the_target() {
         let options = Options {
             confirm: "p2".into(),
             ..Options::default()

@@ -1,4 +1,4 @@
-//! What a dry run says beside the record that it would lead to: the checks, the changes, the steps.
+//! The preview of a dry run: its checks, changes and steps.
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use prost::Message as _;
@@ -8,16 +8,17 @@ use tonic::metadata::BinaryMetadataValue;
 
 use crate::wire::{convert, headers::DRY_RUN};
 
-/// The metadata of a preview over gRPC.
+/// The gRPC metadata key of a preview.
 pub(crate) const PREVIEW: &str = "mesh-preview-bin";
-/// The most bytes of a preview in metadata: what clients take by default is 8 KiB for all headers, in base64.
+/// Maximum size of a preview in metadata. By default clients accept 8 KiB for all headers, and the value is sent in
+/// base64.
 const METADATA_BYTES_MAX: usize = 4 * 1024;
 
-/// The whole preview, on its way to the JSON document of REST.
+/// The untruncated preview, passed to the REST response.
 #[derive(Debug, Clone)]
 pub(crate) struct FullPreview(pub(crate) v1::Preview);
 
-/// The preview in the contract's form. `confirm` is what has to be named, `needs_approval` who has to agree first.
+/// Converts a preview. `confirm` is the required confirmation, and `needs` names the required approvers.
 pub(crate) fn of(preview: &Preview, outcome: &Outcome, revision: Revision, confirm: &str, needs: &str) -> v1::Preview {
     let accepted = !matches!(outcome, Outcome::Rejected(_));
     let why = if accepted {
@@ -76,7 +77,7 @@ pub(crate) fn attach(headers: &mut HeaderMap, extensions: &mut http::Extensions,
     extensions.insert(FullPreview(preview));
 }
 
-/// Puts the preview into metadata, without the records of its changes where they are too large.
+/// Puts the preview into metadata, without the changed records if they are too large.
 fn put(headers: &mut HeaderMap, preview: &v1::Preview) {
     let value = BinaryMetadataValue::from_bytes(&bounded(preview).encode_to_vec());
     if let Ok(value) = HeaderValue::from_bytes(value.as_encoded_bytes()) {
@@ -84,7 +85,7 @@ fn put(headers: &mut HeaderMap, preview: &v1::Preview) {
     }
 }
 
-/// The preview as it fits into metadata and into the details of a status.
+/// Truncates a preview to fit into metadata or status details.
 pub(crate) fn bounded(preview: &v1::Preview) -> v1::Preview {
     let mut preview = preview.clone();
     if preview.encoded_len() <= METADATA_BYTES_MAX {
@@ -95,7 +96,7 @@ pub(crate) fn bounded(preview: &v1::Preview) -> v1::Preview {
         (change.before, change.after) = (None, None);
     }
     while preview.encoded_len() > METADATA_BYTES_MAX && preview.changes.pop().is_some() {}
-    // A selector or a stale ETag in a check is bounded by the request's own limits, which are wider.
+    // A check can quote a selector or a stale ETag, and the request's limits on those are larger.
     for check in &mut preview.checks {
         for text in [&mut check.measured, &mut check.limit] {
             text.truncate(text.floor_char_boundary(128));
@@ -111,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_goes_into_metadata_is_bounded() {
+    fn preview_in_metadata_is_truncated_to_the_limit() {
         let peer = v1::Peer {
             endpoints: vec!["h:1".repeat(100); 4],
             ..v1::Peer::default()
@@ -139,7 +140,7 @@ mod tests {
             let sent = bounded(&preview);
             assert!(sent.encoded_len() <= METADATA_BYTES_MAX, "{count}");
             assert_eq!(sent.truncated, sent != preview, "{count}");
-            assert_eq!(sent.checks.len(), 1, "the checks are what a dry run is for");
+            assert_eq!(sent.checks.len(), 1, "truncation must keep the checks");
             let mut headers = HeaderMap::new();
             put(&mut headers, &preview);
             let metadata = MetadataMap::from_headers(headers);

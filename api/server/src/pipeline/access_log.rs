@@ -1,5 +1,5 @@
-//! One line in the log and one count per request, reads and refusals included. What every peer does all the time leaves its
-//! line at debug level, unless it was refused: a large fleet would fill the log with heartbeats.
+//! Logs and counts every request, including reads and rejections. Successful routine calls are logged at debug level,
+//! because a large fleet's heartbeats would flood the log.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -43,13 +43,13 @@ pub(super) struct Exchange {
     pub(super) transport: &'static str,
     pub(super) address: SocketAddr,
     pub(super) method: Option<&'static Method>,
-    /// What to call the request where it reached no method: `livez`, `health`.
+    /// The action label of a request that reached no method: `livez`, `health`.
     pub(super) other: &'static str,
     pub(super) principal: Option<Arc<Principal>>,
     pub(super) forwarded: bool,
     /// True for a call between clusters, which is logged and counted only if it is refused.
     pub(super) is_link: bool,
-    /// For traces; disabled where none are made.
+    /// The trace span; disabled if tracing is off.
     pub(super) span: tracing::Span,
 }
 
@@ -62,12 +62,12 @@ impl Exchange {
         }
     }
 
-    /// Whether the answer is a watch that has begun.
+    /// Returns true if the response is an open watch.
     pub(super) fn watches<B>(&self, response: &http::Response<B>) -> bool {
         self.method.is_some_and(|method| method.form == Form::Events) && !response.headers().contains_key(CODE)
     }
 
-    /// Logs and counts the answer.
+    /// Logs and counts the response.
     pub(super) fn finish<B>(&self, response: &http::Response<B>, metrics: &Metrics) {
         let took = self.started.elapsed();
         let name = response.headers().get(CODE).and_then(|code| code.to_str().ok());
@@ -87,8 +87,8 @@ impl Exchange {
             code,
         };
         metrics.request(labels, took);
-        trace::answered(&self.span, action, code, response.status().is_server_error());
-        // A line's level is part of what is compiled.
+        trace::record_outcome(&self.span, action, code, response.status().is_server_error());
+        // `tracing` needs the level at compile time.
         macro_rules! line {
             ($level:expr) => {
                 tracing::event!(

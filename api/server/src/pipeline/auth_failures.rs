@@ -26,7 +26,7 @@ impl Pipeline {
             self.audit_auth_failure(exchange, error);
         })?;
         let result = self.authenticate(exchange, &connection.info, head).await;
-        // A retryable error, such as a session lookup without a quorum, is no verdict on the credential.
+        // A retryable error, such as a session lookup without a quorum, does not mean that the credential is bad.
         if let Err(error) = &result
             && !error.is_retryable()
         {

@@ -26,7 +26,7 @@ pub(super) struct Caller {
 pub(super) enum Hop {
     /// A member of this cluster. The request goes no further.
     Member,
-    /// A node of another cluster. The request may go on to this cluster's leader.
+    /// A node of another cluster. The request may be forwarded again, to this cluster's leader.
     Cluster,
 }
 
@@ -55,7 +55,7 @@ impl Pipeline {
             let sender = member.or_else(|| Some((self.core.remote_node(conn, now_s)?, Hop::Cluster)));
             if let Some((via, hop)) = sender {
                 let forwarded = forwarded::Forwarded::decode(&value)
-                    .ok_or_else(|| Error::invalid(forwarded::HEADER, "not of a form that this node reads"))?;
+                    .ok_or_else(|| Error::invalid(forwarded::HEADER, "this node cannot decode the header"))?;
                 if hop == Hop::Cluster && !carried::crosses_clusters(forwarded.principal.proof) {
                     self.core.metrics.forged.inc();
                     let why = "cannot accept a request forwarded by another cluster: it has no token or session";
@@ -81,7 +81,7 @@ impl Pipeline {
             }
             self.core.metrics.forged.inc();
             tracing::warn!(address = %conn.peer, request_id = %exchange.request_id,
-                "a forwarding header from somebody who is no member node was thrown away");
+                "dropped forwarding header from non-member");
         }
         head.headers.remove(carried::CERTIFICATE);
         let secret = match head.headers.contains_key(header::AUTHORIZATION) {
@@ -91,7 +91,7 @@ impl Pipeline {
         let principal = match (secret, PeerSecret::of(&head.headers)?) {
             (Some(secret), _) => self.core.in_session(&secret).await?,
             (None, Some(secret)) => {
-                // A region that was founded anew must not declare the secrets of the original mesh invalid.
+                // A region that was rebuilt as a new mesh must not declare the secrets of the original mesh invalid.
                 if let Some(method) = exchange.method {
                     self.check_root(method, &head.headers)?;
                 }
@@ -107,12 +107,13 @@ impl Pipeline {
         })
     }
 
-    /// The caller of a forwarded request. Until every member sends the caller's credential, the member's word counts.
-    async fn forwarded_caller(&self, said: &Arc<Principal>, head: &Head, now_s: u64) -> Result<Arc<Principal>, Error> {
+    /// Returns the caller of a forwarded request. Until every member forwards credentials, the member's claim is
+    /// trusted.
+    async fn forwarded_caller(&self, claimed: &Arc<Principal>, head: &Head, now_s: u64) -> Result<Arc<Principal>, Error> {
         if !self.core.checks_credentials() {
-            return Ok(Arc::clone(said));
+            return Ok(Arc::clone(claimed));
         }
-        if said.proof == Proof::Session
+        if claimed.proof == Proof::Session
             && let Some(secret) = Secret::of(&head.headers)?
         {
             return self.core.in_session(&secret).await;
@@ -120,6 +121,6 @@ impl Pipeline {
         if let Some(secret) = PeerSecret::of(&head.headers)? {
             return self.core.joined_peer(&secret).await;
         }
-        self.core.auth.carried(said, &head.headers, now_s)
+        self.core.auth.carried(claimed, &head.headers, now_s)
     }
 }

@@ -98,7 +98,8 @@ pub(super) fn check(method: &Method, caller: &Caller, head: &Head) -> Result<(),
     Ok(())
 }
 
-/// Returns true if the method may change anything. Ending sessions or setting a log level is no `mutation`, for example.
+/// Returns true if the method may change anything. This includes non-mutations such as ending sessions or setting a log
+/// level.
 fn has_effect(method: &Method) -> bool {
     // A backup is a GET that writes to the audit trail.
     method.http.verb != HttpVerb::Get || method.action == "backup.save"

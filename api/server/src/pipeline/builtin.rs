@@ -89,19 +89,19 @@ impl Pipeline {
         deadline: Instant,
     ) -> Result<Response<Body>, Error> {
         let response = timeout_at(deadline, self.services.call(service, request)).await;
-        let response = response.map_err(|_| deadlines::late())?;
+        let response = response.map_err(|_| deadlines::deadline_error())?;
         Ok(response.map(|body| Body::new(DeadlineBody::new(body, deadline, self.core.stop.clone()))))
     }
 }
 
-/// A page that is no RPC.
+/// A page that is not an RPC.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SystemPage {
     /// Liveness: the process responds.
     Live,
     /// Readiness: there is a leader, and a state to serve.
     Ready,
-    /// Prometheus' text form.
+    /// Metrics in the Prometheus text format.
     Metrics,
     /// The OpenAPI document.
     OpenApi,
@@ -158,7 +158,7 @@ async fn render(page: SystemPage, core: &Core, openapi: &Bytes, head: &Head) -> 
         },
         SystemPage::Metrics => {
             let text = metrics::render(&core.registry.lock());
-            let text = text.map_err(|_| Error::internal("the metrics could not be written"))?;
+            let text = text.map_err(|_| Error::internal("cannot encode the metrics"))?;
             (
                 StatusCode::OK,
                 "text/plain; version=0.0.4; charset=utf-8",

@@ -8,10 +8,10 @@ use tokio::time::Instant;
 
 use crate::{Error, config::Deadlines, wire::headers};
 
-/// The longest that a stream goes on. Who does not take what it brings is cut off much sooner.
+/// Maximum duration of a stream. A client that stops reading is disconnected much sooner.
 const STREAM_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// When a stream is over at the latest, by the caller's own word or ours; none for an answer that is no stream.
+/// Returns the deadline of a streaming method, or `None` for a unary one.
 pub(super) fn of_stream(head: &Head, method: &Method) -> Result<Option<Instant>, Error> {
     method.form.is_stream().then(|| stream_end(head)).transpose()
 }
@@ -22,25 +22,25 @@ pub(super) fn stream_end(head: &Head) -> Result<Instant, Error> {
     Ok(Instant::now() + within)
 }
 
-/// When the caller stops waiting: by its own word, or ours.
+/// Returns the deadline of a request: the client's timeout or the default, capped at the maximum.
 pub(super) fn of_request(deadlines: &Deadlines, head: &Head, method: Option<&Method>) -> Result<Instant, Error> {
     let most = Duration::from_millis(deadlines.request_max_ms);
     let asked = headers::timeout(&head.headers)?;
     let usual = match method {
         Some(method) if method.name != "GetOperation" => Duration::from_millis(deadlines.request_default_ms),
-        // Long polls and streams state their own end.
+        // Long polls and streams set their own deadline.
         _ => most,
     };
     let within = asked.unwrap_or(usual).min(most);
     if within.is_zero() {
-        Err(late())
+        Err(deadline_error())
     } else {
         Ok(Instant::now() + within)
     }
 }
 
-/// The deadline passed before the request was whole, or before a read was answered.
-pub(super) fn late() -> Error {
+/// Returns the error for a deadline that passed before the request was fully received, or before a read completed.
+pub(super) fn deadline_error() -> Error {
     Error::new(Code::DeadlineExceeded, "the request was not answered by its deadline")
         .hint("nothing was changed: give it more time with `Mesh-Timeout` or `grpc-timeout`")
 }

@@ -166,7 +166,7 @@ impl Pipeline {
         };
         timeout_at(context.deadline, watch::open(&self.core, &self.watches, request))
             .await
-            .map_err(|_| deadlines::late())?
+            .map_err(|_| deadlines::deadline_error())?
     }
 
     async fn call_service(
@@ -188,7 +188,7 @@ impl Pipeline {
 async fn collect(body: RequestBody, deadline: Instant) -> Result<Bytes, Error> {
     timeout_at(deadline, body::collect(body))
         .await
-        .map_err(|_| deadlines::late())?
+        .map_err(|_| deadlines::deadline_error())?
 }
 
 /// If a mutation may have been applied, adds to its error whether a retry is safe.

@@ -1,6 +1,6 @@
-//! Forwards a request to the leader or to another cluster, over one HTTP/2 connection that is kept.
+//! Forwards a request to the leader or to another cluster, over one cached HTTP/2 connection.
 //!
-//! The leader's answer is read to its end before any of it is passed on: one that breaks off becomes an error that says so.
+//! The whole response is read before any of it is relayed, so that a truncated response becomes an explicit error.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -31,8 +31,8 @@ use crate::{
     wire::headers::{REQUEST_ID, ROUTE, TIMEOUT, TRANSPORT_DOWNGRADE},
 };
 
-/// Headers that belong to one connection and are not carried on. The caller's credential is: the leader judges it.
-const LEFT_BEHIND: [HeaderName; 7] = [
+/// Hop-by-hop headers, which are not forwarded. The caller's credential is forwarded, because the leader verifies it.
+const HOP_BY_HOP: [HeaderName; 7] = [
     header::CONNECTION,
     header::CONTENT_LENGTH,
     header::HOST,
@@ -42,13 +42,13 @@ const LEFT_BEHIND: [HeaderName; 7] = [
     header::EXPECT,
 ];
 
-/// For how long new requests go over the same connection. The leader refuses a key of this node that was replaced, and is told
-/// of the replacement only after this time, so no request is sent with the old one then.
-const USED_FOR: Duration = Duration::from_secs(2);
-/// The largest answer that is passed on. Pages of the largest records stay far below.
-const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Time for which a connection is reused. The leader rejects a replaced key of this node, but learns of the replacement
+/// only after this time. By then no request uses the old key.
+const REUSE_FOR: Duration = Duration::from_secs(2);
+/// Maximum size of a relayed response. Pages of the largest records are much smaller.
+const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// How often a request is sent again that the leader has not looked at, because it was closing the connection.
+/// Maximum number of resends of a request that the leader did not process because it was closing the connection.
 const RESENDS_MAX: usize = 3;
 
 /// The node that a request is forwarded to.
@@ -94,35 +94,35 @@ impl fmt::Display for Destination {
 /// Forwards requests to one destination at a time.
 pub(super) struct Forwarder {
     dial: Arc<dyn Dial>,
-    /// Knows the members' current keys.
+    /// Provides the members' current keys.
     handle: raft::Handle,
     connect_within: Duration,
-    /// Ends the connection: nothing that goes over it is waited for any more.
-    over: CancellationToken,
+    /// Closes the connection when the shutdown grace period ends.
+    aborted: CancellationToken,
     clock: Arc<dyn Clock>,
-    current: Mutex<Option<KeptConnection>>,
-    /// The leader that was connected to last.
+    current: Mutex<Option<CachedConnection>>,
+    /// The most recent destination, with its connect lock.
     connecting: Mutex<Option<(Destination, Arc<ConnectLock>)>>,
 }
 
-/// Locked while a connection is made, so that all requests that come meanwhile share it: the leader takes only so many new
-/// connections from one address. Holds why the last attempt failed and when, which they share as well.
+/// Held while connecting, so that concurrent requests share one connection. The leader limits new connections per
+/// address. It stores the time and error of the last failed attempt, which waiting requests also share.
 type ConnectLock = tokio::sync::Mutex<Option<(Instant, String)>>;
 
-/// The connection that is kept.
-struct KeptConnection {
+/// The cached connection.
+struct CachedConnection {
     to: Destination,
-    /// Who the leader proved to be.
+    /// The destination's verified identity.
     identity: Option<PeerIdentity>,
     sender: SendRequest<Full<Bytes>>,
     made: Instant,
 }
 
-impl KeptConnection {
-    /// Whether further requests can go this way.
-    fn is_good(&self, now_s: u64) -> bool {
-        let disowned = |identity: &PeerIdentity| identity.standing.is_withdrawn() || identity.has_expired(now_s);
-        !self.sender.is_closed() && self.made.elapsed() < USED_FOR && !self.identity.as_ref().is_some_and(disowned)
+impl CachedConnection {
+    /// Returns true if the connection can be reused.
+    fn is_reusable(&self, now_s: u64) -> bool {
+        let is_untrusted = |identity: &PeerIdentity| identity.standing.is_withdrawn() || identity.has_expired(now_s);
+        !self.sender.is_closed() && self.made.elapsed() < REUSE_FOR && !self.identity.as_ref().is_some_and(is_untrusted)
     }
 }
 
@@ -132,23 +132,23 @@ impl Forwarder {
         handle: raft::Handle,
         clock: Arc<dyn Clock>,
         connect_within: Duration,
-        over: CancellationToken,
+        aborted: CancellationToken,
     ) -> Self {
         Self {
             dial,
             handle,
             connect_within,
-            over,
+            aborted,
             clock,
             current: Mutex::new(None),
             connecting: Mutex::new(None),
         }
     }
 
-    /// Sends a request to the leader and answers what it answers.
+    /// Sends a request to the destination and returns its response.
     ///
     /// # Errors
-    /// `unavailable` or `deadline_exceeded`, saying whether the request may have taken effect.
+    /// `unavailable` or `deadline_exceeded`. The error states whether the request may have taken effect.
     pub(super) async fn send(
         &self,
         to: &Destination,
@@ -163,8 +163,8 @@ impl Forwarder {
                 let request = request(to, context, body.clone(), deadline)?;
                 let sent = Instant::now();
                 match sender.send_request(request).await {
-                    Ok(response) => return whole(response).await,
-                    Err(error) if is_untouched(&error) && resends < RESENDS_MAX => {
+                    Ok(response) => return read_whole(response).await,
+                    Err(error) if is_unprocessed(&error) && resends < RESENDS_MAX => {
                         self.forget(to, sent);
                         resends += 1;
                     }
@@ -181,15 +181,15 @@ impl Forwarder {
             () = sleep_until(deadline) => {
                 Err(Error::uncertain(Code::DeadlineExceeded, "the leader did not answer in time"))
             }
-            () = self.over.cancelled() => {
+            () = self.aborted.cancelled() => {
                 Err(Error::uncertain(Code::Unavailable, "this node stopped before the leader answered"))
             }
         }
     }
 
-    /// The kept connection, or a new one.
+    /// Returns the cached connection, or a new one.
     async fn sender(&self, to: &Destination, deadline: Instant) -> Result<SendRequest<Full<Bytes>>, Error> {
-        if let Some(sender) = self.kept(to) {
+        if let Some(sender) = self.cached(to) {
             return Ok(sender);
         }
         let unreachable = |why: String| {
@@ -201,7 +201,7 @@ impl Forwarder {
         let connecting = self.connecting(to);
         let connect = async {
             let mut failed = connecting.lock().await;
-            if let Some(sender) = self.kept(to) {
+            if let Some(sender) = self.cached(to) {
                 return Ok(sender);
             }
             if let Some((at, why)) = &*failed
@@ -215,15 +215,15 @@ impl Forwarder {
         };
         tokio::time::timeout_at(deadline.min(began + self.connect_within), connect)
             .await
-            .map_err(|_| unreachable("no connection in time".to_owned()))?
+            .map_err(|_| unreachable("the connection attempt timed out".to_owned()))?
             .map_err(unreachable)
     }
 
-    fn kept(&self, to: &Destination) -> Option<SendRequest<Full<Bytes>>> {
+    fn cached(&self, to: &Destination) -> Option<SendRequest<Full<Bytes>>> {
         let current = self.current.lock();
-        let kept = current.as_ref().filter(|kept| kept.to == *to);
-        let good = kept.filter(|kept| kept.is_good(self.clock.wall_ms() / 1000));
-        good.map(|kept| kept.sender.clone())
+        let cached = current.as_ref().filter(|cached| cached.to == *to);
+        let good = cached.filter(|cached| cached.is_reusable(self.clock.wall_ms() / 1000));
+        good.map(|cached| cached.sender.clone())
     }
 
     fn connecting(&self, to: &Destination) -> Arc<ConnectLock> {
@@ -238,7 +238,7 @@ impl Forwarder {
         connecting
     }
 
-    /// Makes a connection and keeps it. The error says why there is none.
+    /// Opens and caches a connection, or returns the reason for the failure.
     async fn connect(&self, to: &Destination) -> Result<SendRequest<Full<Bytes>>, String> {
         let (stream, info) = self.dial.dial(&to.target()).await.map_err(|error| error.to_string())?;
         self.check_identity(to, info.identity.as_ref())?;
@@ -250,14 +250,14 @@ impl Forwarder {
             .handshake(TokioIo::new(stream))
             .await
             .map_err(|error| error.to_string())?;
-        let over = self.over.clone();
+        let aborted = self.aborted.clone();
         tokio::spawn(async move {
             tokio::select! {
                 _ = connection => {}
-                () = over.cancelled() => {}
+                () = aborted.cancelled() => {}
             }
         });
-        *self.current.lock() = Some(KeptConnection {
+        *self.current.lock() = Some(CachedConnection {
             to: to.clone(),
             identity: info.identity,
             sender: sender.clone(),
@@ -266,13 +266,13 @@ impl Forwarder {
         Ok(sender)
     }
 
-    /// Checks the far side of a new connection before a caller's credential is sent to it.
+    /// Checks the identity of a new connection's peer before a caller's credential is sent to it.
     fn check_identity(&self, to: &Destination, identity: Option<&PeerIdentity>) -> Result<(), String> {
         let (is_expected, why) = match to {
             Destination::Leader(leader) => {
                 let key = identity.and_then(|identity| identity.key);
                 let is_current = self.handle.view().state().cluster.admits_key(leader.node, key);
-                (is_current, "the key that it shows was replaced")
+                (is_current, "it presented a key that was replaced")
             }
             Destination::Cluster { mesh, id, address: _ } => {
                 let node = identity.and_then(|identity| node_identity(&identity.uri));
@@ -283,10 +283,10 @@ impl Forwarder {
         is_expected.then_some(()).ok_or_else(|| why.to_owned())
     }
 
-    /// Forgets the connection over which a request was sent then. One that was made since is good.
+    /// Drops the cached connection after a failed request, unless it was opened after the request was sent.
     fn forget(&self, to: &Destination, sent: Instant) {
         let mut current = self.current.lock();
-        if current.as_ref().is_some_and(|kept| kept.to == *to && kept.made <= sent) {
+        if current.as_ref().is_some_and(|cached| cached.to == *to && cached.made <= sent) {
             *current = None;
         }
     }
@@ -296,9 +296,9 @@ fn lost(error: &dyn std::error::Error) -> Error {
     Error::uncertain(Code::Unavailable, format!("the leader's answer was lost: {error}"))
 }
 
-/// Returns true if the leader has not looked at a request: it never left, or came after the last one that was taken on its
-/// connection (RFC 9113 §6.8, §8.7).
-fn is_untouched(error: &hyper::Error) -> bool {
+/// Returns true if the leader did not process the request. It was never sent, or came after the connection's last
+/// accepted stream (RFC 9113 §6.8, §8.7).
+fn is_unprocessed(error: &hyper::Error) -> bool {
     let refused = |error: &h2::Error| error.is_go_away() || error.reason() == Some(h2::Reason::REFUSED_STREAM);
     let source = std::error::Error::source(error).and_then(|source| source.downcast_ref::<h2::Error>());
     error.is_canceled() || source.is_some_and(|error| error.is_remote() && refused(error))
@@ -321,24 +321,24 @@ fn request(
         .build();
     let mut request = Request::new(Full::new(body));
     *request.method_mut() = head.method.clone();
-    *request.uri_mut() = uri.map_err(|_| Error::internal("the leader's address is not one"))?;
+    *request.uri_mut() = uri.map_err(|_| Error::internal("the leader's address is invalid"))?;
     *request.version_mut() = Version::HTTP_2;
     let left_ms = deadline.saturating_duration_since(Instant::now()).as_millis();
     let headers: &mut HeaderMap = request.headers_mut();
     *headers = head.headers.clone();
-    for name in LEFT_BEHIND {
+    for name in HOP_BY_HOP {
         headers.remove(name);
     }
     headers.remove(ROUTE);
     headers.remove(TIMEOUT);
     // The node that the client is connected to adds the routing table.
     headers.remove(proto::names::ROUTING);
-    // Counted here, where the client fell back to.
+    // This node has already counted the client's downgrade.
     headers.remove(TRANSPORT_DOWNGRADE);
     headers.remove("grpc-timeout");
     headers.remove("keep-alive");
-    let text = |value: String| HeaderValue::try_from(value).map_err(|_| Error::internal("a header that is none"));
-    trace::hand_on(headers);
+    let text = |value: String| HeaderValue::try_from(value).map_err(|_| Error::internal("invalid header value"));
+    trace::propagate(headers);
     headers.insert(HeaderName::from_static(TIMEOUT), text(format!("{left_ms}ms"))?);
     headers.insert(HeaderName::from_static(REQUEST_ID), text(exchange.request_id.clone())?);
     let on_behalf = Forwarded {
@@ -348,14 +348,14 @@ fn request(
     };
     let on_behalf = on_behalf
         .encode()
-        .ok_or_else(|| Error::internal("a caller that cannot be named in a header"))?;
+        .ok_or_else(|| Error::internal("cannot encode the caller in a header"))?;
     headers.insert(HeaderName::from_static(forwarded::HEADER), on_behalf);
     caller.attach_certificate(headers);
     Ok(request)
 }
 
-/// Reads an answer to its end.
-async fn whole(response: Response<hyper::body::Incoming>) -> Result<Response<Body>, Error> {
+/// Reads a whole response.
+async fn read_whole(response: Response<hyper::body::Incoming>) -> Result<Response<Body>, Error> {
     let (mut head, body) = response.into_parts();
     for name in [
         header::ALT_SVC,
@@ -365,7 +365,7 @@ async fn whole(response: Response<hyper::body::Incoming>) -> Result<Response<Bod
     ] {
         head.headers.remove(name);
     }
-    let collected = Limited::new(body, ANSWER_BYTES_MAX).collect().await;
+    let collected = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
     let collected = collected.map_err(|error| lost(&*error))?;
     let trailers = collected.trailers().cloned();
     let data = Full::new(collected.to_bytes());
@@ -394,16 +394,16 @@ mod tests {
 
     use super::*;
 
-    /// Connects to a leader that says nothing. The first attempt fails.
+    /// Dials a leader that never responds. The first attempt fails.
     #[derive(Default)]
-    struct Silent {
+    struct SilentDialer {
         dialled: AtomicUsize,
-        /// Lets those who are connecting go on.
+        /// Releases the pending dials.
         go_on: Notify,
         far: Mutex<Vec<DuplexStream>>,
     }
 
-    impl Dial for Silent {
+    impl Dial for SilentDialer {
         fn dial<'a>(&'a self, _: &'a Target) -> BoxFuture<'a, io::Result<(BoxStream, ConnInfo)>> {
             Box::pin(async move {
                 let before = self.dialled.fetch_add(1, Ordering::Relaxed);
@@ -425,10 +425,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn requests_that_come_at_once_share_a_connection() {
+    async fn concurrent_requests_share_a_connection() {
         let engines = Disks::default().open();
         let handle = testing::start_node(&Network::default(), 1, engines, testing::config()).await;
-        let dial = Arc::new(Silent::default());
+        let dial = Arc::new(SilentDialer::default());
         let forwarder = Forwarder::new(
             Arc::clone(&dial) as Arc<dyn Dial>,
             handle.unwrap(),
@@ -442,7 +442,7 @@ mod tests {
         });
         let deadline = Instant::now() + Duration::from_secs(20);
         for connects in [false, true] {
-            // Polled in this order, so that all have come before anybody is connected.
+            // Polled in this order, so that all requests are waiting before the dial completes.
             let all = join_all((0..20).map(|_| forwarder.sender(&leader, deadline)));
             let (all, ()) = join(all, async { dial.go_on.notify_waiters() }).await;
             assert!(all.iter().all(|sender| sender.is_ok() == connects));

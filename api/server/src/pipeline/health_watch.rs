@@ -61,11 +61,11 @@ impl Pipeline {
         let request = Request::from_parts(head, resources.take_body(ANONYMOUS_BYTES_MAX));
         let response = self.services.call(ServiceId::Health, request);
         let response = timeout_at(Instant::now() + ANONYMOUS_WITHIN, response).await;
-        let response = response.map_err(|_| deadlines::late())?;
+        let response = response.map_err(|_| deadlines::deadline_error())?;
         resources.is_health_watch = true;
         Ok(response.map(|body| {
             // The service ends the stream at `stop` by itself, after it has sent `NOT_SERVING`.
-            let body = DeadlineBody::new(body, ends, self.core.over.clone());
+            let body = DeadlineBody::new(body, ends, self.core.aborted.clone());
             Body::new(body.map_frame(move |frame| {
                 let _held = &permit;
                 frame

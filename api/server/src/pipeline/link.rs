@@ -15,7 +15,7 @@ use tonic::{Status, body::Body};
 use super::{Pipeline, RequestResources, deadlines};
 use crate::{Error, limits::connection::Connection, ports::LinkSender, services::grpc, wire::body};
 
-/// The most calls that one cluster may have in flight at this node.
+/// Maximum number of calls that one cluster may have in flight at this node.
 pub(super) const CALLS_PER_CLUSTER_MAX: usize = 64;
 
 /// Returns true if the request is a call on the link.
@@ -55,7 +55,7 @@ impl Pipeline {
             let response = self.core.replication.exchange(sender, request, deadline).await;
             response.map_err(|why| Error::new(Code::Unauthenticated, why))
         };
-        let envelope = timeout_at(deadline, exchange).await.map_err(|_| deadlines::late())??;
+        let envelope = timeout_at(deadline, exchange).await.map_err(|_| deadlines::deadline_error())??;
         Ok(response(&envelope))
     }
 

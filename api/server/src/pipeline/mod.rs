@@ -118,7 +118,7 @@ impl Pipeline {
         let connect_within = Duration::from_millis(core.config.deadlines.forward_connect_ms);
         let forwarder = |connect_within| {
             let (handle, clock) = (core.handle.clone(), Arc::clone(&core.clock));
-            Forwarder::new(Arc::clone(&dial), handle, clock, connect_within, core.over.clone())
+            Forwarder::new(Arc::clone(&dial), handle, clock, connect_within, core.aborted.clone())
         };
         Ok(Self {
             router: Router::new(),
@@ -172,14 +172,14 @@ impl Pipeline {
             // Polled first: a stage that notices the shutdown itself returns a more precise error.
             biased;
             answer = answer => Some(answer),
-            () = self.core.over.cancelled() => None,
+            () = self.core.aborted.cancelled() => None,
         };
         let answer = answer.unwrap_or_else(|| Ok(Err(unfinished(exchange.method))));
         let answer = answer.unwrap_or_else(|panic| Err(self.core.metrics.panics.caught(&exchange.request_id, &*panic)));
         let mut response = match answer {
             Ok(response) => response,
             Err(error) => {
-                let drains = !waits && !self.core.over.is_cancelled();
+                let drains = !waits && !self.core.aborted.is_cancelled();
                 if let Some(body) = resources.body.take().filter(|_| drains) {
                     self.drain(body, &mut resources.permit).await;
                 }
@@ -188,7 +188,7 @@ impl Pipeline {
             }
         };
         if bodiless {
-            response = outgoing::head_alone(response);
+            response = outgoing::without_body(response);
         }
         self.put_headers(&exchange, routing, response.headers_mut());
         exchange.finish(&response, &self.core.metrics);
@@ -309,7 +309,7 @@ impl Pipeline {
         exchange
     }
 
-    /// An id for a request that brought none: unique without randomness, so that a simulation can be repeated.
+    /// Generates an id for a request that has none. It uses no randomness, so that simulations are repeatable.
     fn next_request_id(&self) -> String {
         let count = self.requests.fetch_add(1, Ordering::Relaxed);
         format!("{}-{:x}-{count:x}", self.core.handle.node(), self.core.clock.wall_ms())
@@ -368,7 +368,7 @@ fn unfinished(method: Option<&Method>) -> Error {
     }
 }
 
-/// `Alt-Svc` (RFC 7838): the same authority over QUIC on this port, for a day.
+/// Returns the `Alt-Svc` value (RFC 7838) that advertises QUIC on this port for a day.
 fn alt_svc(port: u16) -> Option<HeaderValue> {
     HeaderValue::from_str(&format!("h3=\":{port}\"; ma=86400")).ok()
 }

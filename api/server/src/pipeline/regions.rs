@@ -99,7 +99,8 @@ impl Pipeline {
         active.filter(|to| forwards && may_forward(to)).map(Some).ok_or(refusal)
     }
 
-    /// Refuses a request for the active cluster of another mesh. A region that was founded anew has the same name and keys.
+    /// Refuses a request for the active cluster of another mesh. A region rebuilt as a new mesh has the same name and
+    /// keys.
     pub(super) fn check_root(&self, method: &Method, headers: &HeaderMap) -> Result<(), Error> {
         let Some(expected) = headers::text(headers, names::ROOT_TIMELINE)? else {
             return Ok(());

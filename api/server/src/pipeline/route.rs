@@ -20,10 +20,10 @@ use crate::{
     wire::headers,
 };
 
-/// How long a request that the leader has refused to look at waits for another leader.
+/// Time to wait for a new leader after the old one has not processed a forwarded request.
 const SUCCESSOR_WITHIN: Duration = Duration::from_secs(2);
 
-/// How long a follower waits for the leader's view of the cluster before it shows its own.
+/// Time for which a follower waits for the leader's view of the cluster before it returns its own.
 const LEADER_WITHIN: Duration = Duration::from_secs(1);
 
 /// The node that serves a request.
@@ -55,7 +55,7 @@ impl Pipeline {
             method, caller, head, ..
         } = context;
         let forward = headers::forward(&head.headers)? || caller.hop == Some(Hop::Cluster);
-        // Who asks how things are is told, also by a node that has nothing else to say.
+        // Status requests are served even by a node whose state is damaged.
         let about_nodes = matches!(
             method.action.as_str(),
             "status.get" | "alarms.list" | "members.list" | "replication.status"
@@ -66,7 +66,7 @@ impl Pipeline {
         if method.mutation {
             self.core.check_accepts_mutations()?;
         }
-        // One hop: what a member carried here goes no further.
+        // A request that a member forwarded is not forwarded again.
         if caller.hop == Some(Hop::Member) || self.core.leads() {
             return Ok(Route::Local);
         }
@@ -79,11 +79,12 @@ impl Pipeline {
         if method.service == "JoinService" && self.core.handle.view().state().mesh.feature_level() < JOIN_LEVEL {
             return Ok(Route::Local);
         }
-        // What the leader alone can tell is fetched from it. What is said to it goes there by itself, unless asked.
+        // Leader-only reads are always forwarded. Other leader-only calls are redirected unless the client asks for
+        // forwarding.
         if method.leader && (forward || method.http.verb == HttpVerb::Get) {
             return Ok(Route::Forward);
         }
-        // A browser's cookie is for this node's address, and its page follows no redirect to another.
+        // A browser's cookie is valid only for this node's address, so its page cannot follow a redirect.
         if method.mutation && (forward || caller.principal.proof == Proof::Session) {
             return Ok(Route::Forward);
         }
@@ -98,7 +99,7 @@ impl Pipeline {
         if (is_failover(method) || method.action == "upgrade.finalize") && self.core.has_topology() {
             return Ok(Route::ForwardDryRun);
         }
-        // A session acts for its owner, so the leader itself checks the token that it is traded for.
+        // A session acts for its owner, so the leader itself verifies the token that is exchanged for it.
         if method.action == "sessions.begin" && self.core.checks_credentials() {
             return Ok(Route::Forward);
         }
@@ -114,10 +115,11 @@ impl Pipeline {
         })
     }
 
-    /// Carries a request to the leader. If another node takes over before the request was looked at, it goes there.
+    /// Forwards a request to the leader. If leadership changes before the request is processed, it goes to the new
+    /// leader.
     ///
     /// # Errors
-    /// `unavailable` or `deadline_exceeded`, saying whether the request may have taken effect.
+    /// `unavailable` or `deadline_exceeded`. The error states whether the request may have taken effect.
     pub(super) async fn forward(&self, context: &RequestContext<'_>, body: Bytes) -> Result<Response<Body>, Error> {
         let mut status = self.core.status.clone();
         loop {
@@ -152,7 +154,7 @@ impl Pipeline {
         deadline: Instant,
     ) -> Result<Response<Body>, Error> {
         self.core.metrics.forwarded.inc();
-        tracing::debug!(request_id = %context.exchange.request_id, leader = %leader.node, "carried on");
+        tracing::debug!(request_id = %context.exchange.request_id, leader = %leader.node, "forwarding request to leader");
         let leader = Destination::Leader(leader.clone());
         self.forwarder.send(&leader, context, body, deadline).await
     }

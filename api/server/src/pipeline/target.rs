@@ -67,7 +67,7 @@ impl Pipeline {
             }
             RouteMatch::OtherVerb(allowed) => Err(rest::other_verb(&allowed)),
             RouteMatch::Nothing => {
-                Err(Error::new(Code::NotFound, "there is no such path").hint("`/openapi.json` lists what there is"))
+                Err(Error::new(Code::NotFound, "there is no such path").hint("`/openapi.json` lists all paths"))
             }
         }
     }

@@ -1,7 +1,7 @@
-//! Opaque tokens that name a place in a list or in history: which mesh, which timeline, which revision, which filter.
+//! Opaque tokens for a position in a list or in history. A token encodes the mesh, timeline, revision and filter.
 //!
-//! Good on any node of any cluster of the mesh, after restarts and leader changes. A token is not a secret and grants
-//! nothing: the checksum catches damage and guesswork, and scopes are checked as for any request.
+//! A token is valid on any node of any cluster of the mesh, across restarts and leader changes. It is not a secret and
+//! grants nothing. The checksum detects corruption and guessing, and scopes are checked as for any request.
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use proto::codes::Code;
@@ -12,21 +12,21 @@ use statemachine::{
 use crate::Error;
 
 const DOMAIN: &[u8] = b"meshkit-cursor";
-/// version, mesh, timeline, revision, filter
+/// Size of the fixed fields: version, mesh, timeline, revision and filter.
 const HEAD_BYTES: usize = 1 + 8 + 16 + 8 + 8;
 const CHECKSUM_BYTES: usize = 8;
-/// The longest token that is looked at, in characters.
+/// Maximum accepted token length, in characters.
 const TEXT_BYTES_MAX: usize = 512;
 
-/// What a token is good for: the method, and everything that selects or orders.
+/// Hash of the request that a token is valid for: the method, and every parameter that filters or sorts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Filter([u8; 8]);
 
 impl Filter {
-    /// The filter of a method with these settings. The page size is none of them.
+    /// Hashes a method and its parameters. The page size is not one of them.
     ///
-    /// Tokens hold its hash, and nodes of two releases take each other's. So the settings that a method was released with
-    /// stay as they are, in their order and with their empty values; those that it gets since follow, made by [`later`].
+    /// Tokens contain this hash, and nodes of different releases must accept each other's tokens. So a method's
+    /// released parameters must keep their order, including empty values. Append new parameters with [`later`].
     #[must_use]
     pub fn new(method: &str, settings: &[&str]) -> Self {
         let parts: Vec<&[u8]> = std::iter::once(method)
@@ -37,24 +37,24 @@ impl Filter {
     }
 }
 
-/// A setting that a method got after it was released, for the end of its filter's settings. None where it is not given:
-/// tokens from before it stay good.
+/// Formats a parameter that was added after the method's release, for the end of a filter. Returns `None` if the value
+/// is empty, so that older tokens stay valid.
 #[must_use]
 pub fn later(name: &str, value: &str) -> Option<String> {
     (!value.is_empty()).then(|| format!("{name}={value}"))
 }
 
-/// A place in a list: everything up to and including `last` was shown, as of `position`.
+/// A position in a list: every item up to and including `last` was returned, as of `position`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cursor {
-    /// What all pages show.
+    /// The position in history that all pages show.
     pub position: Position,
-    /// The last item that was shown.
+    /// The last item that was returned.
     pub last: String,
 }
 
 impl Cursor {
-    /// The token.
+    /// Encodes the cursor as a token.
     #[must_use]
     pub fn encode(&self, mesh: &MeshId, filter: Filter) -> String {
         let mut bytes = Vec::with_capacity(HEAD_BYTES + self.last.len() + CHECKSUM_BYTES);
@@ -69,7 +69,7 @@ impl Cursor {
         BASE64_URL_SAFE_NO_PAD.encode(bytes)
     }
 
-    /// What a page that begins here is known by, with at most `limit` items. The page may be the first, which begins nowhere.
+    /// Returns the ETag of the page of at most `limit` items that starts here. `begun` is false for the first page.
     pub(crate) fn etag(&self, filter: Filter, limit: usize, begun: bool) -> String {
         let Position { timeline, revision } = self.position;
         let parts: [&[u8]; 6] = [
@@ -83,7 +83,7 @@ impl Cursor {
         format!("l-{revision}-{:016x}", u64::from_be_bytes(short(&parts)))
     }
 
-    /// Reads a token of this mesh and filter.
+    /// Decodes a token, which must be for this mesh and filter.
     ///
     /// # Errors
     /// `token_mismatch`.
@@ -91,7 +91,7 @@ impl Cursor {
         Self::decode_as("cursor", text, mesh, filter)
     }
 
-    /// The same for a request that calls it otherwise.
+    /// Decodes a token like [`Self::decode`], and names `field` in errors.
     ///
     /// # Errors
     /// `token_mismatch`.
@@ -101,7 +101,7 @@ impl Cursor {
                 .with(|problem| problem.field = field.to_owned())
                 .hint(format!("start again without a {field}"))
         };
-        let damaged = || mismatch("is not one that this mesh gave out, or is damaged");
+        let damaged = || mismatch("was not issued by this mesh, or is damaged");
         if text.len() > TEXT_BYTES_MAX {
             return Err(damaged());
         }
@@ -119,10 +119,10 @@ impl Cursor {
         let (revision, rest) = rest.split_first_chunk::<8>().ok_or_else(damaged)?;
         let (filter_hash, last) = rest.split_first_chunk::<8>().ok_or_else(damaged)?;
         if *mesh_hash != short(&[mesh.as_str().as_bytes()]) {
-            return Err(mismatch("is of another mesh"));
+            return Err(mismatch("belongs to another mesh"));
         }
         if *filter_hash != filter.0 {
-            return Err(mismatch("is of another request or another filter"));
+            return Err(mismatch("belongs to another request or another filter"));
         }
         let position = Position {
             timeline: TimelineId(u128::from_be_bytes(*timeline)),
@@ -133,24 +133,23 @@ impl Cursor {
     }
 }
 
-/// Whether a position can be looked at from a state: it is on the state's own line of history, not before the floor
-/// and not after its head.
+/// Checks that a position is readable: on the state's own history, not before the floor and not after the head.
 ///
 /// # Errors
 /// `diverged`, `compacted` or `future`.
 pub fn check(position: Position, mesh: &MeshState) -> Result<(), Error> {
-    on_line(position, mesh)?;
+    check_on_history(position, mesh)?;
     if position.revision < mesh.floor() {
         return Err(compacted(position.revision, mesh.floor()));
     }
     Ok(())
 }
 
-/// Whether a position is on a state's own line of history, and not after its head.
+/// Checks that a position is on the state's own history, and not after the head.
 ///
 /// # Errors
 /// `diverged` or `future`.
-pub(crate) fn on_line(position: Position, mesh: &MeshState) -> Result<(), Error> {
+pub(crate) fn check_on_history(position: Position, mesh: &MeshState) -> Result<(), Error> {
     let Position { timeline, revision } = position;
     let head = mesh.position();
     let Some(record) = mesh.mesh() else {
@@ -159,7 +158,7 @@ pub(crate) fn on_line(position: Position, mesh: &MeshState) -> Result<(), Error>
     let Some(at) = record.timelines.iter().position(|known| known.id == timeline) else {
         return Err(diverged(timeline, None));
     };
-    // What the next timeline took over ends at its fork.
+    // The next timeline inherits this one only up to its fork.
     if let Some(next) = record.timelines.get(at + 1)
         && revision > next.fork
     {
@@ -189,15 +188,15 @@ pub(crate) fn check_replicated(position: Position, state: &State) -> Result<(), 
     Err(future(position.revision, head).with(|problem| problem.detail = detail))
 }
 
-/// What is needed is gone.
+/// Returns the error for a compacted revision.
 pub(crate) fn compacted(revision: Revision, oldest: Revision) -> Error {
-    let detail = format!("revision {revision} is older than what is kept, which begins at {oldest}");
+    let detail = format!("revision {revision} is older than the retained history, which begins at {oldest}");
     Error::new(Code::Compacted, detail)
         .with(|problem| problem.revision = oldest.0)
         .hint("start again without a cursor")
 }
 
-/// What is asked for has not happened yet.
+/// Returns the error for a revision that this node has not reached.
 pub(crate) fn future(revision: Revision, head: Revision) -> Error {
     Error::new(
         Code::Future,
@@ -210,14 +209,14 @@ pub(crate) fn future(revision: Revision, head: Revision) -> Error {
 fn diverged(timeline: TimelineId, fork: Option<Revision>) -> Error {
     let detail = match fork {
         Some(fork) => format!("timeline {timeline} was cut off at revision {fork}"),
-        None => format!("timeline {timeline} is no part of this mesh's history"),
+        None => format!("timeline {timeline} is not part of this mesh's history"),
     };
     Error::new(Code::Diverged, detail)
         .with(|problem| problem.revision = fork.unwrap_or_default().0)
         .hint("start again without a cursor")
 }
 
-/// The first eight bytes of a hash over the parts.
+/// Returns the first eight bytes of a hash over the parts.
 fn short(parts: &[&[u8]]) -> [u8; 8] {
     let hash = request_hash(parts).0;
     let mut short = [0; 8];
@@ -225,7 +224,7 @@ fn short(parts: &[&[u8]]) -> [u8; 8] {
     short
 }
 
-/// Bytes with the checksum that makes them a token.
+/// Appends the checksum that makes the bytes a valid token.
 #[cfg(test)]
 pub(crate) fn sealed(body: &[u8]) -> Vec<u8> {
     let mut bytes = body.to_vec();
@@ -252,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_reads_back() {
+    fn token_round_trips() {
         let filter = Filter::new("ListPeers", &["zone=a"]);
         let token = cursor().encode(&mesh("m"), filter);
         assert_eq!(Cursor::decode(&token, &mesh("m"), filter).unwrap(), cursor());
@@ -283,7 +282,7 @@ mod tests {
         ] {
             assert_eq!(refused(garbage, &mesh("m"), filter), Code::TokenMismatch, "{garbage}");
         }
-        // Every single changed byte is noticed.
+        // A change to any single byte is detected.
         let bytes = BASE64_URL_SAFE_NO_PAD.decode(&token).unwrap();
         for at in 0..bytes.len() {
             let mut bytes = bytes.clone();
@@ -293,9 +292,9 @@ mod tests {
         }
     }
 
-    /// A setting that a method gets in a later release leaves the tokens of the releases before as they are.
+    /// A parameter added in a later release must not invalidate tokens of earlier releases.
     #[test]
-    fn setting_of_later_release_changes_tokens_only_where_it_is_given() {
+    fn new_filter_parameter_changes_tokens_only_if_set() {
         let filter = |rack: &str, room: &str| {
             let mut settings = vec!["zone=a".to_owned()];
             settings.extend(later("rack", rack).into_iter().chain(later("room", room)));
@@ -312,12 +311,12 @@ mod tests {
             filter("7", "7"),
         ];
         for (at, one) in filters.iter().enumerate() {
-            assert!(!filters[..at].contains(one), "{at} is a filter from before it");
+            assert!(!filters[..at].contains(one), "filter {at} equals an earlier one");
         }
     }
 
     #[test]
-    fn token_of_unknown_version_says_what_to_do() {
+    fn token_of_unknown_version_reports_both_versions() {
         let filter = Filter::new("ListPeers", &[]);
         let bytes = BASE64_URL_SAFE_NO_PAD
             .decode(cursor().encode(&mesh("m"), filter))
@@ -335,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_state_knows_no_position() {
+    fn empty_state_rejects_positions_as_future() {
         assert_eq!(
             check(cursor().position, &MeshState::default()).unwrap_err().code(),
             Code::Future

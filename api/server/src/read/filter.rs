@@ -1,4 +1,4 @@
-//! Which records a list shows and a watch follows: one rule for both.
+//! Record filters, shared by lists and watches.
 
 use proto::v1;
 use statemachine::{
@@ -12,7 +12,7 @@ use statemachine::{
 
 use crate::{Error, wire::convert};
 
-/// Peers of a status, of a cluster, with certain labels.
+/// Filters peers by status, cluster and labels.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Peers {
     status: Option<PeerStatus>,
@@ -21,7 +21,7 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
-    /// In a mesh of this feature level.
+    /// Parses the filter. The selector syntax depends on the feature `level`.
     ///
     /// # Errors
     /// `invalid_argument`.
@@ -42,7 +42,7 @@ impl Peers {
     }
 }
 
-/// Operations in a state, on a target.
+/// Filters operations by state and target.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Operations {
     state: v1::operation::State,
@@ -66,7 +66,7 @@ impl Operations {
     }
 }
 
-/// Clusters in a state.
+/// Filters clusters by state.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Clusters {
     state: Option<ClusterPhase>,
@@ -88,7 +88,7 @@ impl Clusters {
     }
 }
 
-/// Namespaces in a phase.
+/// Filters namespaces by phase.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Namespaces {
     phase: Option<NamespacePhase>,
@@ -110,7 +110,7 @@ impl Namespaces {
     }
 }
 
-/// Rebalance plans in a state.
+/// Filters rebalance plans by state.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Plans {
     state: v1::rebalance_plan::State,
@@ -131,7 +131,7 @@ impl Plans {
     }
 }
 
-/// Shards of a namespace, of an owner, of a status, that a peer has to do with; what is empty is not asked for.
+/// Filters shards by namespace, owner, status, involved peer and number. Empty fields match all.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Shards {
     namespace: String,
@@ -158,7 +158,7 @@ impl Shards {
             false => Some(PeerId::new(peer).map_err(|error| Error::invalid("peer", error.to_string()))?),
         };
         if index.is_some() && namespace.is_empty() {
-            return Err(Error::invalid("shard", "a number needs its namespace"));
+            return Err(Error::invalid("shard", "a shard number needs a namespace"));
         }
         Ok(Self {
             namespace: namespace.trim().to_ascii_lowercase(),
@@ -178,7 +178,7 @@ impl Shards {
     }
 }
 
-/// Requests for approval: of a status, about a record, of a person, for an action; what is empty is not asked for.
+/// Filters approval requests by status, target, requester and action. Empty fields match all.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Approvals {
     status: v1::approval::Status,
@@ -208,7 +208,7 @@ impl Approvals {
     }
 }
 
-/// Entries of the audit trail: of an actor, about a target and so on; what is empty is not asked for.
+/// Filters audit records by actor, target, action, ticket and outcome. Empty fields match all.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Trail {
     pub(crate) actor: String,
@@ -227,7 +227,7 @@ impl Trail {
             Outcome::Replayed { .. } => v1::audit_record::Outcome::Replayed,
             Outcome::Staged { .. } => v1::audit_record::Outcome::Staged,
         };
-        // What decides a request belongs to whoever asked and to what it is about, too.
+        // A decision on an approval request also matches that request's requester, target, action and ticket.
         let asked = unit.approval();
         let is = |matches: fn(&str, &str) -> bool, wanted: &str, found: &str, of_request: fn(&Approval) -> &str| {
             wanted.is_empty()

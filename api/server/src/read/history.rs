@@ -1,4 +1,4 @@
-//! Looking at the mesh as it was.
+//! Reads past states of the mesh.
 
 use std::sync::Arc;
 
@@ -10,18 +10,18 @@ use tokio_util::sync::CancellationToken;
 use crate::{Error, telemetry::metrics::Panics};
 use proto::codes::Code;
 
-/// How many revisions are taken from the store at once.
+/// Number of revisions read from the store per batch.
 const CHUNK: u64 = 512;
-/// Reads of history that run at once. The threads that they run on apply the log as well, which must not wait for them.
+/// Maximum number of concurrent history reads. Their threads also apply the log, which must not wait for them.
 const READS_MAX: usize = 4;
 
-/// The most revisions that are taken from the store at once with their hashes.
+/// Maximum number of revisions read with their hashes per batch.
 const CHAINED_MAX: usize = 4096;
 
 /// Revisions in order, each with the audit chain's hash before it.
 pub(crate) type ChainedUnits = Vec<(Arc<Recorded>, Hash)>;
 
-/// Runs reads of history away from the threads that serve requests, where the node has others.
+/// Runs history reads on blocking threads, if the node has them.
 #[derive(Clone)]
 pub(crate) struct History {
     threads: Threads,
@@ -36,7 +36,7 @@ pub(crate) struct ReadCancellation {
 }
 
 impl ReadCancellation {
-    /// Whether the caller has left or the deadline has passed. Asked between any two chunks of a long read.
+    /// Returns true if the caller has left or the deadline has passed. Long reads check this between chunks.
     pub(crate) fn is_over(&self) -> bool {
         self.gone.is_cancelled() || Instant::now() >= self.deadline
     }
@@ -51,10 +51,10 @@ impl History {
         }
     }
 
-    /// Runs a read. Where the returned future is dropped, the read is told to stop.
+    /// Runs a read. Dropping the returned future cancels it.
     ///
     /// # Errors
-    /// What the read says, or `deadline_exceeded`.
+    /// The read's own error, or `deadline_exceeded`.
     pub(crate) async fn read<T: Send + 'static>(
         &self,
         request_id: &str,
@@ -72,9 +72,9 @@ impl History {
         let _leaves = gone.drop_guard();
         let permit = tokio::time::timeout_at(deadline, Arc::clone(&self.permits).acquire_owned())
             .await
-            .map_err(|_| late())?;
+            .map_err(|_| deadline_error())?;
         let reading = tokio::task::spawn_blocking(move || {
-            // Given back when the read ends, whether or not anybody still waits for it.
+            // Released when the read ends, even if the caller has stopped waiting.
             let _permit = permit;
             read(&cancellation)
         });
@@ -82,31 +82,32 @@ impl History {
             Ok(Ok(result)) => result,
             Ok(Err(broken)) => Err(match broken.try_into_panic() {
                 Ok(panic) => self.panics.caught(request_id, &*panic),
-                Err(_) => Error::internal("a read of history broke off"),
+                Err(_) => Error::internal("a history read was aborted"),
             }),
-            Err(_) => Err(late()),
+            Err(_) => Err(deadline_error()),
         }
     }
 }
 
-pub(crate) fn late() -> Error {
-    Error::new(Code::DeadlineExceeded, "history was not read in time").hint("ask for less, or wait longer")
+pub(crate) fn deadline_error() -> Error {
+    Error::new(Code::DeadlineExceeded, "history was not read in time").hint("request less data, or use a longer timeout")
 }
 
-/// The mesh at an older revision of a view's own line: what came after is taken back, newest first. Only records and
-/// position are those of the time. Takes time in proportion to the distance, so callers keep the result.
+/// Returns the mesh at an older revision of the view's history, by reverting later units, newest first. Only records
+/// and position are restored. The cost is proportional to the distance, so callers cache the result.
 ///
 /// # Errors
-/// History cannot be read, or nobody waits for it any more.
+/// History cannot be read, or the read was cancelled.
 pub(crate) fn as_of(view: &View, revision: Revision, cancellation: &ReadCancellation) -> Result<MeshState, Error> {
-    rewound(view, view.state().mesh.clone(), revision, cancellation)
+    rewind(view, view.state().mesh.clone(), revision, cancellation)
 }
 
-/// The same from a state that is on the view's line and not older than the revision.
+/// Works like [`as_of`], but starts from `mesh`. That state must be on the view's history and not older than
+/// `revision`.
 ///
 /// # Errors
 /// As [`as_of`].
-pub(crate) fn rewound(
+pub(crate) fn rewind(
     view: &View,
     mut mesh: MeshState,
     revision: Revision,
@@ -114,7 +115,7 @@ pub(crate) fn rewound(
 ) -> Result<MeshState, Error> {
     while mesh.position().revision > revision {
         if cancellation.is_over() {
-            return Err(late());
+            return Err(deadline_error());
         }
         let last = mesh.position().revision;
         let first = Revision(last.0.saturating_sub(CHUNK - 1).max(revision.0.saturating_add(1)));
@@ -130,12 +131,12 @@ pub(crate) fn rewound(
     Ok(mesh)
 }
 
-/// The revisions of a range, oldest first, each with the audit chain's hash before it; at most [`CHAINED_MAX`].
+/// Returns at most [`CHAINED_MAX`] revisions of a range, oldest first, each with the audit chain's hash before it.
 ///
 /// # Errors
 /// `compacted`, or history cannot be read.
 pub(crate) fn chained(view: &View, first: Revision, last: Revision) -> Result<ChainedUnits, Error> {
-    // One more in front, for its hash; below the oldest record that is kept there is a checkpoint that has it.
+    // Also reads the preceding revision, for its hash. Below the oldest retained record, a checkpoint has that hash.
     let anchor = anchor(view, first);
     let front = match anchor {
         Some(_) => first,
@@ -154,7 +155,7 @@ pub(crate) fn chained(view: &View, first: Revision, last: Revision) -> Result<Ch
     Ok(pairs)
 }
 
-/// The hash before the oldest record that is kept, as a signed checkpoint has it.
+/// Returns the hash before the oldest retained record, from a signed checkpoint.
 fn anchor(view: &View, from: Revision) -> Option<Hash> {
     let mesh = &view.state().mesh;
     if from > mesh.floor() {
@@ -164,7 +165,7 @@ fn anchor(view: &View, from: Revision) -> Option<Hash> {
     (before.revision.next() == from).then_some(before.hash)
 }
 
-/// What a unit made of a record: the record after it, or before it where it is gone.
+/// Returns a record as a unit left it, or its last version if the unit deleted it.
 pub(crate) fn changed(recorded: &Recorded, kind: Kind, id: &str) -> Option<Record> {
     let fits = |record: &Record| record.kind() == kind && record.id() == id;
     recorded.unit.changes().iter().find_map(|change| {
@@ -181,12 +182,12 @@ mod tests {
 
     use super::*;
 
-    /// A read that goes on for as long as it is wanted.
+    /// A read that runs until it is cancelled.
     fn endless(cancellation: &ReadCancellation) -> Result<(), Error> {
         while !cancellation.is_over() {
             std::thread::sleep(Duration::from_millis(1));
         }
-        Err(late())
+        Err(deadline_error())
     }
 
     #[tokio::test]
@@ -208,13 +209,13 @@ mod tests {
         for caller in callers {
             caller.abort();
         }
-        // All places come back long before the deadline.
+        // All permits are released long before the deadline.
         let next = tokio::time::timeout(soon, history.read("r2", deadline, |_| Ok(7))).await;
         assert_eq!(next.unwrap().unwrap(), 7);
     }
 
     #[tokio::test]
-    async fn a_panic_in_a_read_is_counted_and_costs_no_place() {
+    async fn panic_in_a_read_is_counted_and_releases_its_permit() {
         let panics = Counter::default();
         let history = History::new(Threads::Own, Panics::new(panics.clone()));
         let deadline = Instant::now() + Duration::from_secs(20);

@@ -1,4 +1,4 @@
-//! Wakes those who wait for an operation to change. One task reads the broadcast of applied units for all of them.
+//! Wakes long polls when their operation changes. One task reads the broadcast of applied units for all of them.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -7,16 +7,16 @@ use statemachine::{OperationId, Record, Recorded};
 use tokio::sync::{Notify, broadcast};
 use tokio_util::sync::CancellationToken;
 
-/// Waiters look again after this long in any case, so that nothing hangs on a wake-up that was lost to a snapshot.
-pub(crate) const LOOK_AGAIN: Duration = Duration::from_secs(1);
+/// Waiters recheck after this long, because installing a snapshot can lose a wake-up.
+pub(crate) const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Who waits for which operation.
+/// The waiters, by operation.
 #[derive(Default)]
 pub(crate) struct OperationHub {
     waiters: Mutex<HashMap<OperationId, (usize, Arc<Notify>)>>,
 }
 
-/// A place in the hub, given up when dropped.
+/// A registration in the hub, removed on drop.
 pub(crate) struct Waiter {
     hub: Arc<OperationHub>,
     id: OperationId,
@@ -24,7 +24,7 @@ pub(crate) struct Waiter {
 }
 
 impl OperationHub {
-    /// Begins to wait for an operation. What happens from now on is not missed.
+    /// Registers a waiter for an operation. It misses no change from now on.
     pub(crate) fn wait(self: &Arc<Self>, id: &OperationId) -> Waiter {
         let mut waiters = self.waiters.lock();
         let (count, notify) = waiters.entry(id.clone()).or_default();
@@ -44,14 +44,14 @@ impl OperationHub {
                 () = stop.cancelled() => return,
             };
             match received {
-                Ok(recorded) => self.tell(&recorded),
-                Err(broadcast::error::RecvError::Lagged(_)) => self.tell_all(),
-                Err(broadcast::error::RecvError::Closed) => return self.tell_all(),
+                Ok(recorded) => self.wake_changed(&recorded),
+                Err(broadcast::error::RecvError::Lagged(_)) => self.wake_all(),
+                Err(broadcast::error::RecvError::Closed) => return self.wake_all(),
             }
         }
     }
 
-    fn tell(&self, recorded: &Recorded) {
+    fn wake_changed(&self, recorded: &Recorded) {
         let waiters = self.waiters.lock();
         if waiters.is_empty() {
             return;
@@ -65,7 +65,7 @@ impl OperationHub {
         }
     }
 
-    fn tell_all(&self) {
+    fn wake_all(&self) {
         for (_, notify) in self.waiters.lock().values() {
             notify.notify_waiters();
         }
@@ -73,7 +73,7 @@ impl OperationHub {
 }
 
 impl Waiter {
-    /// The notification itself, to be enabled before the state is looked at.
+    /// Returns the notification future. Enable it before reading the state.
     pub(crate) fn notified(&self) -> tokio::sync::futures::Notified<'_> {
         self.notify.notified()
     }
@@ -96,11 +96,11 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn places_are_given_up() {
+    async fn dropped_waiters_are_removed() {
         let hub = Arc::new(OperationHub::default());
         let id: OperationId = "op-1".parse().unwrap();
         let (a, b) = (hub.wait(&id), hub.wait(&id));
-        hub.tell_all();
+        hub.wake_all();
         drop(a);
         assert_eq!(hub.waiters.lock().len(), 1);
         drop(b);

@@ -1,8 +1,8 @@
-//! Lists page over one revision: the first page picks it, later pages show the mesh as it was then, on any node.
+//! Paging at a fixed revision. The first page picks the revision, and later pages show the mesh as it was then, on any
+//! node.
 //!
-//! A node keeps the state of a list that it has begun for a while (a clone of persistent maps), so that the next page
-//! costs as much as the first. Where it has none - another node answered the first page, or time has passed - the
-//! state is rebuilt from history.
+//! A node pins a list's state for a while, as a clone of persistent maps, so that later pages cost no more than the
+//! first. If another node served the first page or the pin has expired, the state is rebuilt from history.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{Error, Limits, call::Call};
 
-/// The most bytes of items on a page, encoded: half of what gRPC clients take in one message by default.
+/// Maximum encoded size of a page's items: half the default message limit of gRPC clients.
 pub(crate) const PAGE_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// State that all paged lists of a server share.
@@ -42,7 +42,7 @@ impl Pager {
     }
 }
 
-/// States of lists that have been begun, oldest first.
+/// The pinned states of lists in progress, oldest first.
 struct PinnedStates {
     kept: Mutex<VecDeque<Pin>>,
     max: usize,
@@ -99,21 +99,21 @@ pub(crate) struct PageQuery {
     /// [`View::seeded_at`], so that no cached page outlives a reseed.
     pub(crate) seeded_at: u64,
     pub(crate) filter: Filter,
-    /// The last item of the page before.
+    /// The last item of the previous page.
     pub(crate) after: Option<String>,
-    /// The most items.
+    /// Maximum number of items.
     pub(crate) limit: usize,
 }
 
-/// One page that is being made.
+/// A page under construction.
 pub(crate) struct Page {
     /// The view that was read; history is read through it.
     pub(crate) view: View,
-    /// What all pages of the list show.
+    /// The position that all pages of the list show.
     pub(crate) position: Position,
-    /// The last item of the page before.
+    /// The last item of the previous page.
     pub(crate) after: Option<String>,
-    /// The most items.
+    /// Maximum number of items.
     pub(crate) limit: usize,
     filter: Filter,
 }
@@ -122,7 +122,7 @@ impl Page {
     /// Reads `limit` and `cursor` of a list request against a fresh view.
     ///
     /// # Errors
-    /// `invalid_argument` for the limit, and all that can be wrong with a cursor.
+    /// `invalid_argument` for the limit, or any cursor error.
     pub(crate) fn begin(pager: &Pager, view: View, limit: u32, token: &str, filter: Filter) -> Result<Self, Error> {
         let limit = match limit {
             0 => pager.items_default,
@@ -130,7 +130,7 @@ impl Page {
             _ => {
                 return Err(Error::invalid(
                     "limit",
-                    format!("at most {} items are on a page", pager.items_max),
+                    format!("a page has at most {} items", pager.items_max),
                 ));
             }
         };
@@ -161,7 +161,7 @@ impl Page {
         (self.position, self.view.seeded_at())
     }
 
-    /// The mesh as all pages show it.
+    /// Returns the mesh at the list's position.
     ///
     /// # Errors
     /// History cannot be read in time.
@@ -179,8 +179,8 @@ impl Page {
         Ok(mesh)
     }
 
-    /// The page's items from all that are left, and the cursor of the next page; empty on the last. `name` is an item's
-    /// place in the list.
+    /// Takes a page from the remaining items. Also returns the next page's cursor, which is empty on the last page.
+    /// `name` returns an item's sort key.
     pub(crate) fn fill<M: prost::Message>(
         &self,
         pager: &Pager,
@@ -192,8 +192,8 @@ impl Page {
         (items, last.map(|last| self.next(pager, mesh, last)).unwrap_or_default())
     }
 
-    /// The page's items from all that are left, as many as clients take in one message (one always fits), and the name of the
-    /// last of them where there are more.
+    /// Takes as many of the remaining items as fit the limit and one message, and at least one. If more remain, also
+    /// returns the last item's name.
     pub(crate) fn fit<M: prost::Message>(
         &self,
         left: impl Iterator<Item = M>,
@@ -212,7 +212,7 @@ impl Page {
         (items, last)
     }
 
-    /// The cursor of the next page, after an item with this id. Keeps the state for it.
+    /// Returns the cursor of the page after item `last`, and pins the state for it.
     pub(crate) fn next(&self, pager: &Pager, mesh: Option<&MeshState>, last: String) -> String {
         if let Some(mesh) = mesh {
             pager.pins.put(self.pin_key(), mesh);
@@ -224,8 +224,8 @@ impl Page {
         .encode(&pager.mesh, self.filter)
     }
 
-    /// What the page answers, at whatever revision.
-    pub(crate) fn question(&self) -> PageQuery {
+    /// Returns the page's parameters, without the revision.
+    pub(crate) fn page_query(&self) -> PageQuery {
         PageQuery {
             seeded_at: self.view.seeded_at(),
             filter: self.filter,
@@ -234,7 +234,7 @@ impl Page {
         }
     }
 
-    /// What the page is known by: all of one question, one place in its list and one position shows the same.
+    /// Returns the page's ETag, which covers the query, the place in the list and the position in history.
     pub(crate) fn etag(&self) -> String {
         let place = Cursor {
             position: self.position,

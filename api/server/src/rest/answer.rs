@@ -1,4 +1,4 @@
-//! RPC answers to HTTP responses.
+//! Converts RPC responses to REST responses.
 
 use std::sync::Arc;
 
@@ -34,10 +34,10 @@ impl ResponseOptions {
     }
 }
 
-/// The HTTP response that an RPC's answer is.
+/// Converts a unary RPC's response to an HTTP response.
 ///
 /// # Errors
-/// The refusal that the RPC answered with.
+/// The error that the RPC returned.
 pub(crate) async fn answer(
     method: &Method,
     response: Response<Body>,
@@ -50,7 +50,7 @@ pub(crate) async fn answer(
         check(trailers)?;
     }
     let message =
-        framing::unframe(collected.to_bytes()).ok_or_else(|| Error::internal("an answer without its message"))?;
+        framing::unframe(collected.to_bytes()).ok_or_else(|| Error::internal("the response has no message"))?;
     let etag = etag(method, &head.headers, &message)?;
     let unchanged = method.http.verb == HttpVerb::Get
         && head.extensions.get::<SkipNotModified>().is_none()
@@ -88,15 +88,15 @@ pub(crate) async fn answer(
     out.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     for (name, value) in &head.headers {
         let sessions = name == header::SET_COOKIE || name == header::CACHE_CONTROL;
-        // A preview is in the document.
-        if (is_ours(name) || sessions) && name != preview::PREVIEW {
+        // The preview is in the body instead.
+        if (is_contract_header(name) || sessions) && name != preview::PREVIEW {
             out.insert(name.clone(), value.clone());
         }
     }
     Ok(response)
 }
 
-/// What a record or a page is known by. A page of a list has its ETag beside it, a record has it within as well.
+/// Returns the ETag of a record or page. A page has it only in the metadata; a record also has it in a field.
 fn etag(method: &Method, headers: &HeaderMap, message: &Bytes) -> Result<Option<String>, Error> {
     if let Some(etag) = headers.get(header::ETAG).and_then(|etag| etag.to_str().ok()) {
         return Ok(Some(etag.to_owned()));
@@ -110,7 +110,7 @@ fn etag(method: &Method, headers: &HeaderMap, message: &Bytes) -> Result<Option<
     Ok(etag.filter(|etag| !etag.is_empty()).map(str::to_owned))
 }
 
-/// The message as a JSON document.
+/// Converts the message to a JSON document.
 fn document(method: &Method, message: &Bytes) -> Result<Vec<u8>, Error> {
     // The text is about twice as long as the bytes.
     let mut text = Vec::with_capacity(3 * message.len() + 512);
@@ -124,14 +124,14 @@ fn document(method: &Method, message: &Bytes) -> Result<Vec<u8>, Error> {
 
 fn dynamic(method: &Method, message: &Bytes) -> Result<DynamicMessage, Error> {
     DynamicMessage::decode(method.output.clone(), message.clone())
-        .map_err(|error| Error::internal(format!("an answer that does not decode: {error}")))
+        .map_err(|error| Error::internal(format!("cannot decode the response: {error}")))
 }
 
-/// Adds the member `preview` to a document that is an object with others.
+/// Adds the member `preview` to a non-empty JSON object.
 fn add_preview(text: &mut Vec<u8>, preview: &proto::v1::Preview) -> Result<(), Error> {
     let preview = json::to_string(preview).map_err(|error| Error::internal(error.to_string()))?;
     if text.pop() != Some(b'}') {
-        return Err(Error::internal("a record that is no object"));
+        return Err(Error::internal("the record is not a JSON object"));
     }
     text.extend_from_slice(b",\"preview\":");
     text.extend_from_slice(preview.as_bytes());
@@ -139,8 +139,8 @@ fn add_preview(text: &mut Vec<u8>, preview: &proto::v1::Preview) -> Result<(), E
     Ok(())
 }
 
-/// Whether metadata of an answer is a header of the contract.
-pub(super) fn is_ours(name: &HeaderName) -> bool {
+/// Returns true if a metadata key is one of the contract's response headers.
+pub(super) fn is_contract_header(name: &HeaderName) -> bool {
     name.as_str().starts_with("mesh-")
 }
 

@@ -1,7 +1,7 @@
-//! Streams whose messages are pieces of one file, as the file itself.
+//! Converts a stream of file chunks to a file download.
 //!
-//! A stream that ends in an error breaks the body off: there is no other way to say so once the first byte is out, and
-//! the file's own end is missing in any case.
+//! If the stream fails, the body is aborted. HTTP has no other way to report an error after the first byte, and the
+//! file then lacks its trailer anyway.
 
 use std::pin::Pin;
 
@@ -15,16 +15,16 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, body::Body};
 
-use super::answer::{check, is_ours};
+use super::answer::{check, is_contract_header};
 use crate::{
     Error,
     wire::{body::DeadlineBody, framing},
 };
 
-/// The HTTP response that a stream of pieces is. It is over at `ends`, or when the server stops.
+/// Converts a stream of chunks to an HTTP response, which ends at `ends` or when the server stops.
 ///
 /// # Errors
-/// The refusal that the RPC answered with before its first piece.
+/// The error that the RPC returned before its first chunk.
 pub(crate) fn download(
     method: &Method,
     response: Response<Body>,
@@ -33,14 +33,14 @@ pub(crate) fn download(
 ) -> Result<Response<Body>, Error> {
     let (head, body) = response.into_parts();
     check(&head.headers)?;
-    let pieces = Pieces {
+    let chunks = Chunks {
         body: Box::pin(DeadlineBody::new(body, ends, stop)),
         arrived: BytesMut::new(),
         of: method.output.clone(),
     };
-    let file = futures::stream::try_unfold(pieces, |mut pieces| async move {
-        let piece = pieces.next().await?;
-        Ok::<_, Status>(piece.map(|piece| (Frame::data(piece), pieces)))
+    let file = futures::stream::try_unfold(chunks, |mut chunks| async move {
+        let chunk = chunks.next().await?;
+        Ok::<_, Status>(chunk.map(|chunk| (Frame::data(chunk), chunks)))
     });
     let mut response = Response::new(Body::new(StreamBody::new(file)));
     let out = response.headers_mut();
@@ -51,28 +51,28 @@ pub(crate) fn download(
     out.insert(header::CONTENT_DISPOSITION, HeaderValue::from_static("attachment"));
     out.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     for (name, value) in &head.headers {
-        if is_ours(name) {
+        if is_contract_header(name) {
             out.insert(name.clone(), value.clone());
         }
     }
     Ok(response)
 }
 
-/// The pieces in a gRPC answer.
-struct Pieces {
+/// Reads the chunks of a gRPC response.
+struct Chunks {
     body: Pin<Box<DeadlineBody<Body>>>,
-    /// Bytes that are no whole message yet.
+    /// Bytes of an incomplete message.
     arrived: BytesMut,
     of: MessageDescriptor,
 }
 
-impl Pieces {
+impl Chunks {
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
             if let Some(message) = framing::take_message(&mut self.arrived)? {
-                let piece = self.data(message)?;
-                if !piece.is_empty() {
-                    return Ok(Some(piece));
+                let chunk = self.data(message)?;
+                if !chunk.is_empty() {
+                    return Ok(Some(chunk));
                 }
                 continue;
             }
@@ -98,11 +98,11 @@ impl Pieces {
         let message = DynamicMessage::decode(self.of.clone(), message).map_err(|error| broken(&error.to_string()))?;
         match message.get_field_by_name("data").as_deref() {
             Some(Value::Bytes(data)) => Ok(data.clone()),
-            _ => Err(broken("a piece without data")),
+            _ => Err(broken("a chunk has no data")),
         }
     }
 }
 
 fn broken(why: &str) -> Status {
-    Error::internal(format!("a stream of pieces is not what it should be: {why}")).into_status("")
+    Error::internal(format!("malformed download stream: {why}")).into_status("")
 }

@@ -10,22 +10,22 @@ use tonic::body::Body;
 use super::wire_json;
 use crate::{Error, error::CODE, wire::body::full};
 
-/// What an event stream is.
+/// The content type of an event stream.
 pub(crate) const EVENT_STREAM: HeaderValue = HeaderValue::from_static("text/event-stream");
 
-/// How long a client waits before it connects again, at the beginning of a stream.
+/// The client's reconnect delay, sent at the start of a stream.
 pub(crate) const RETRY: &str = "retry: 1000\n";
 
-/// A message as an event: named after the member of its oneof that is set, with its `token` as id.
+/// Encodes a message as an event. The event's name is the oneof member that is set, and its id is the `token`.
 pub(crate) fn event(of: &MessageDescriptor, message: Bytes) -> Bytes {
     match write(of, message) {
         Ok(event) => event,
-        // Nothing that this program encodes: the client sees that something is missing.
+        // Unreachable for messages that this program encodes. The error event shows the client that one is missing.
         Err(detail) => error(&Error::internal(detail), ""),
     }
 }
 
-/// As much of a message as it takes to name the event: all watches have their token in field 10.
+/// The part of a message needed for the event's id. All watches have their token in field 10.
 #[derive(Clone, PartialEq, prost::Message)]
 struct EventHead {
     #[prost(string, tag = "10")]
@@ -52,7 +52,7 @@ fn write(of: &MessageDescriptor, wire: Bytes) -> Result<Bytes, String> {
         .oneofs()
         .flat_map(|oneof| oneof.fields().collect::<Vec<_>>())
         .find(|field| message.has_field(field))
-        .ok_or("a message without content")?;
+        .ok_or("the message has no content")?;
     let token = message.get_field_by_name("token");
     let token = token.as_ref().and_then(|token| token.as_str()).unwrap_or_default();
     head_of(member.json_name(), token, &mut out);
@@ -61,7 +61,7 @@ fn write(of: &MessageDescriptor, wire: Bytes) -> Result<Bytes, String> {
     Ok(out.into())
 }
 
-/// The name of the member of its oneof that a message begins with, as all do that this program encodes.
+/// Returns the name of the oneof member at the start of a message. This program always encodes it first.
 fn member(of: &MessageDescriptor, mut wire: &[u8]) -> Option<String> {
     let (number, _) = prost::encoding::decode_key(&mut wire).ok()?;
     let field = of.get_field(number)?;
@@ -69,7 +69,7 @@ fn member(of: &MessageDescriptor, mut wire: &[u8]) -> Option<String> {
     Some(field.json_name().to_owned())
 }
 
-/// Name and token; the data is one line, since JSON escapes line breaks.
+/// Writes the event's name and id. The data is one line, since JSON escapes line breaks.
 fn head_of(member: &str, token: &str, out: &mut Vec<u8>) {
     out.extend_from_slice(b"event: ");
     out.extend_from_slice(member.as_bytes());
@@ -80,7 +80,7 @@ fn head_of(member: &str, token: &str, out: &mut Vec<u8>) {
     out.extend_from_slice(b"\ndata: ");
 }
 
-/// How a stream says why it ends.
+/// Encodes the error event that ends a stream.
 pub(crate) fn error(error: &Error, request_id: &str) -> Bytes {
     let token = &error.problem().token;
     let id = if token.is_empty() {
@@ -104,7 +104,7 @@ pub(crate) fn retry_stream(refusal: &Error, request_id: &str) -> Response<Body> 
     response
 }
 
-/// Refuses to send events to who says that they take something else.
+/// Rejects a request whose `Accept` header excludes event streams.
 ///
 /// # Errors
 /// `not_acceptable`.
@@ -120,9 +120,9 @@ pub(crate) fn check_accepts_events(head: &Head) -> Result<(), Error> {
     }
     Err(Error::new(
         Code::NotAcceptable,
-        "this is a stream of events, and `Accept` leaves them out",
+        "the response is an event stream, which `Accept` excludes",
     )
-    .hint("send `Accept: text/event-stream`, or no such header"))
+    .hint("send `Accept: text/event-stream`, or omit the header"))
 }
 
 fn takes_events(range: &str) -> bool {
@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn accept_has_to_leave_events_in() {
+    fn accept_header_must_allow_event_streams() {
         let check = |value: Option<&str>| {
             let mut request = http::Request::builder();
             if let Some(value) = value {

@@ -1,5 +1,5 @@
-//! REST, derived: a request in JSON, path and query becomes the RPC's message, its answer becomes JSON. What an RPC
-//! does is not known here.
+//! REST transcoding. A request's JSON, path and query become the RPC's message, and the response becomes JSON. This
+//! module has no RPC-specific logic.
 
 mod answer;
 mod download;

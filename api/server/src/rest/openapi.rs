@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 /// The largest integer that JSON numbers hold exactly.
 const INTEGER_MAX: u64 = (1 << 53) - 1;
 
-/// The document.
+/// Builds the OpenAPI document.
 #[must_use]
 pub fn document() -> Value {
     let mut schemas = Schemas::default();
@@ -29,7 +29,7 @@ pub fn document() -> Value {
             "title": "MeshKit",
             "version": "v1",
             "description": "The control plane's REST API. It is derived from the gRPC contract `meshkit.v1`: the same \
-                            calls, refusals and headers. Every path is served under `/control` as well.",
+                            calls, errors and headers. Every path is served under `/control` as well.",
             "license": { "name": "Apache-2.0", "identifier": "Apache-2.0" },
         },
         "servers": [{ "url": "/" }],
@@ -47,7 +47,7 @@ pub fn document() -> Value {
             "headers": response_headers(),
             "parameters": request_headers(),
             "responses": { "Problem": {
-                "description": "A refusal. `code` is stable and documented.",
+                "description": "An error. `code` is stable and documented.",
                 "content": { "application/problem+json": { "schema": { "$ref": "#/components/schemas/Problem" } } },
             } },
         },
@@ -97,7 +97,7 @@ fn operation(method: &Method, schemas: &mut Schemas) -> Value {
     if takes("dry_run") {
         parameters.extend(["Mesh-Dry-Run", "If-Match", "Idempotency-Key"].map(reference));
     } else if method.mutation {
-        // What has no ETag has no fields for these either.
+        // Mutations without an ETag accept these two only as headers.
         parameters.extend(["Mesh-Dry-Run", "Idempotency-Key"].map(reference));
     }
     let has_etag = method.output.get_field_by_name("etag").is_some();
@@ -126,7 +126,7 @@ fn operation(method: &Method, schemas: &mut Schemas) -> Value {
     operation
 }
 
-/// Lists whose pages have an ETag, as they show nothing but the mesh at one revision.
+/// Lists whose pages have an ETag, because they show only the mesh at one revision.
 const PAGES: [&str; 7] = [
     "ListPeers",
     "ListOperations",
@@ -164,17 +164,17 @@ fn responses(method: &Method, has_etag: bool, schemas: &mut Schemas) -> Value {
     }
     let (description, content) = match method.form {
         Form::Message => (
-            "The answer.",
-            json!({ "application/json": { "schema": answered(method, schemas) } }),
+            "The response.",
+            json!({ "application/json": { "schema": response_schema(method, schemas) } }),
         ),
         Form::Events => (
-            "Server-sent events. Each has the name of what it is as `event`, the message as `data`, and where it can be \
-             gone on from, a token as `id`, which `Last-Event-ID` takes up again. A stream that the node ends has a \
+            "Server-sent events. Each has its type as `event` and the message as `data`. If a watch can resume after \
+             an event, its `id` is the token to send in `Last-Event-ID`. A stream that the node ends has a \
              last event named `error`, whose data is a problem document.",
             json!({ "text/event-stream": { "schema": schemas.reference(&method.output) } }),
         ),
         Form::Download => (
-            "The file, without a length: it is made while it is sent. A body that breaks off is not whole.",
+            "The file, streamed without a content length. An aborted body is incomplete.",
             json!({ "application/octet-stream": { "schema": { "type": "string", "format": "binary" } } }),
         ),
     };
@@ -191,15 +191,15 @@ fn responses(method: &Method, has_etag: bool, schemas: &mut Schemas) -> Value {
     } else if is_page {
         responses["304"] = json!({ "description": "The page still has the ETag that `If-None-Match` names: nothing has changed since." });
     }
-    if may_wait(method) {
+    if may_need_approval(method) {
         responses["202"] = json!({
-            "description": "Taken, and waiting for a second person: nothing has been changed yet.",
+            "description": "Accepted and waiting for approval. Nothing has changed yet.",
             "content": { "application/json": { "schema": schemas.reference(&proto::descriptor::<proto::v1::Approval>()) } },
         });
     }
     if method.mutation || method.leader {
         responses["307"] = json!({
-            "description": "Another node leads. Send the request to `Location`, with its credential again, or ask with \
+            "description": "Another node is the leader. Resend the request to `Location` with its credential, or send \
                             `Mesh-Route: forward`.",
             "headers": { "Location": { "schema": { "type": "string", "format": "uri" } } },
             "content": { "application/problem+json": { "schema": { "$ref": "#/components/schemas/Problem" } } },
@@ -208,8 +208,8 @@ fn responses(method: &Method, has_etag: bool, schemas: &mut Schemas) -> Value {
     responses
 }
 
-/// The message that a method answers with; with a dry run, it has one member more.
-fn answered(method: &Method, schemas: &mut Schemas) -> Value {
+/// Returns the schema of a method's response. A dry run adds the member `preview`.
+fn response_schema(method: &Method, schemas: &mut Schemas) -> Value {
     let message = schemas.reference(&method.output);
     if method.input.get_field_by_name("dry_run").is_none() {
         return message;
@@ -219,8 +219,8 @@ fn answered(method: &Method, schemas: &mut Schemas) -> Value {
     json!({ "allOf": [message, { "type": "object", "properties": { "preview": preview } }] })
 }
 
-/// Whether there is a setting that says who has to agree to it.
-fn may_wait(method: &Method) -> bool {
+/// Returns true if an approval rule can apply to the method.
+fn may_need_approval(method: &Method) -> bool {
     let rule = statemachine::record::definition(&format!("approvals.{}", method.action));
     // A failback falls under the rule for promotions.
     rule.is_some_and(|rule| !rule.unit.choices().is_empty()) || method.action == "clusters.failback"
@@ -243,19 +243,19 @@ fn add_pages(paths: &mut Map<String, Value>) {
     };
     let mut ready = page(
         "Ready",
-        "Whether there is a leader and this node has a state to show.",
+        "Readiness: there is a leader, and this node has a state to serve.",
         true,
     );
     ready["responses"]["503"] = json!({ "description": "Not ready.", "content": plain });
     ready["description"] =
         "With `?role=active` or `?role=passive`, the node's cluster must also have that role.".into();
-    let mut metrics = page("Metrics", "Metrics in Prometheus' text form.", false);
+    let mut metrics = page("Metrics", "Metrics in the Prometheus text format.", false);
     metrics["description"] = "Needs the scope `mesh.observe`.".into();
     let mut openapi = page("OpenApi", "This document.", true);
     openapi["responses"]["200"]["content"] = json!({ "application/json": { "schema": { "type": "object" } } });
     paths.insert(
         "/livez".to_owned(),
-        json!({ "get": page("Live", "Whether the process answers.", true) }),
+        json!({ "get": page("Live", "Liveness: the process responds.", true) }),
     );
     paths.insert("/readyz".to_owned(), json!({ "get": ready }));
     paths.insert("/metrics".to_owned(), json!({ "get": metrics }));
@@ -268,27 +268,27 @@ fn request_headers() -> Value {
     let all = [
         header(
             "Mesh-Reason",
-            "Why, for the audit trail: at most 1024 bytes. As the field `reason`.",
+            "The reason, for the audit trail: at most 1024 bytes. Same as the field `reason`.",
             text(),
         ),
         header(
             "Mesh-Ticket",
-            "The change ticket: at most 128 bytes. As the field `ticket`.",
+            "The change ticket: at most 128 bytes. Same as the field `ticket`.",
             text(),
         ),
         header(
             "Mesh-Dry-Run",
-            "Answers what would happen, and changes nothing.",
+            "Returns what would happen, and changes nothing.",
             json!({ "type": "boolean" }),
         ),
         header(
             "Mesh-Timeout",
-            "How long the caller waits: `500ms`, `2.5s`, `1m30s`.",
+            "The request's timeout: `500ms`, `2.5s`, `1m30s`.",
             text(),
         ),
         header(
             "Mesh-Consistency",
-            "How fresh a read has to be.",
+            "The consistency of a read.",
             json!({ "type": "string", "enum": ["linearizable", "local"], "default": "linearizable" }),
         ),
         header(
@@ -300,12 +300,12 @@ fn request_headers() -> Value {
         ),
         header(
             "Last-Event-ID",
-            "The id of the last event that was taken: goes on after it, and goes before the parameter `token`.",
+            "The id of the last received event. The watch resumes after it. Overrides the parameter `token`.",
             text(),
         ),
         header(
             "Mesh-Transport-Downgrade",
-            "Why the client speaks no newer protocol, in one word: `timeout`, `refused`. The first message repeats it.",
+            "The client's reason for an older protocol, in one word: `timeout`, `refused`. The first message repeats it.",
             text(),
         ),
         header(
@@ -315,12 +315,12 @@ fn request_headers() -> Value {
         ),
         header(
             "If-None-Match",
-            "Answers 304 where the ETag of the record or of the page is this one.",
+            "The response is 304 if the record or page has this ETag.",
             text(),
         ),
         header(
             "Idempotency-Key",
-            "Makes a retry safe: at most 64 bytes, a ULID by preference.",
+            "Makes a retry safe: at most 64 bytes, preferably a ULID.",
             text(),
         ),
     ];
@@ -335,21 +335,21 @@ fn response_headers() -> Value {
     let header = |description: &str, schema: Value| json!({ "description": description, "schema": schema });
     json!({
         "ETag": header("Changes with every change of the record.", json!({ "type": "string" })),
-        "Mesh-Revision": header("The mesh revision that the answer shows.", integer()),
+        "Mesh-Revision": header("The mesh revision that the response shows.", integer()),
         "Mesh-Epoch": header("The mesh's fencing number.", integer()),
         "Mesh-Leader": header("The leader's API endpoint, as the node knows it.", json!({ "type": "string" })),
         "Mesh-Lease-Ms": header("Under lease fencing: the time from the request's arrival to the end of the lease.", integer()),
         "Mesh-Staleness-Ms": header("On a cluster that is not active: the maximum age of the data.", integer()),
-        "Mesh-Request-Id": header("As in logs and the audit trail.", json!({ "type": "string" })),
-        "Mesh-Dry-Run": header("`true` where nothing was changed.", json!({ "type": "boolean" })),
-        "Mesh-Approval-Needed": header("With a dry run: who would have to agree before it takes effect.", json!({
+        "Mesh-Request-Id": header("The request's id in logs and the audit trail.", json!({ "type": "string" })),
+        "Mesh-Dry-Run": header("`true` for a dry run, which changed nothing.", json!({ "type": "boolean" })),
+        "Mesh-Approval-Needed": header("With a dry run: the approvers that the request would need.", json!({
             "type": "string", "enum": ["operator", "admin", "two_admins"],
         })),
-        "Mesh-Replayed": header("`true` where an earlier answer is repeated.", json!({ "type": "boolean" })),
+        "Mesh-Replayed": header("`true` if an earlier response is replayed.", json!({ "type": "boolean" })),
     })
 }
 
-/// The problem document (RFC 9457).
+/// Returns the schema of the problem document (RFC 9457).
 fn problem() -> Value {
     let text = |description: &str| json!({ "type": "string", "description": description });
     let integer = |description: &str| json!({ "type": "integer", "description": description });
@@ -361,41 +361,41 @@ fn problem() -> Value {
             "title": text("The code in words."),
             "status": integer("The HTTP status."),
             "code": text("Stable and documented."),
-            "detail": text("What happened, with names and values."),
-            "hint": text("What to do next."),
-            "retryable": { "type": "boolean", "description": "True where the same request may succeed later." },
-            "requestId": text("As in logs and the audit trail."),
-            "currentEtag": text("With `etag_mismatch`: the record's ETag now."),
+            "detail": text("A description of the failure, with names and values."),
+            "hint": text("The suggested next step."),
+            "retryable": { "type": "boolean", "description": "True if the same request may succeed later." },
+            "requestId": text("The request's id in logs and the audit trail."),
+            "currentEtag": text("With `etag_mismatch`: the record's current ETag."),
             "leader": {
                 "type": "object",
-                "description": "With `not_leader`: who leads.",
+                "description": "With `not_leader`: the leader.",
                 "properties": { "id": integer("The node."), "api": text("`https://host:port`") },
             },
             "missingScope": text("With `scope_missing`: the scope that the call needs."),
-            "measured": text("With a refused precondition: what was measured."),
-            "limit": text("With a refused precondition: the limit."),
+            "measured": text("With a failed precondition: the measured value."),
+            "limit": text("With a failed precondition: the limit."),
             "field": text("With `invalid_argument`: the field."),
-            "revision": integer("With `compacted`: the oldest revision that can be had; with `diverged`: where the timeline was cut."),
-            "retryAfterMs": integer("When to try again."),
+            "revision": integer("With `compacted`: the oldest available revision. With `diverged`: the revision at which the timeline was cut."),
+            "retryAfterMs": integer("The delay before a retry, in milliseconds."),
             "activeCluster": text("With `not_active`: the active cluster, if it is known."),
             "endpoints": { "type": "array", "items": { "type": "string" }, "description": "The active cluster's endpoints." },
             "epoch": integer("The active cluster's epoch."),
-            "token": text("With a watch that was ended: where to go on."),
-            "preview": { "$ref": "#/components/schemas/Preview", "description": "With a dry run that was refused: the checks." },
+            "token": text("If the node ended a watch: the resume token."),
+            "preview": { "$ref": "#/components/schemas/Preview", "description": "With a rejected dry run: the checks." },
         },
     })
 }
 
-/// Schemas of messages, made as they are referred to.
+/// Message schemas, built on first reference.
 #[derive(Default)]
 struct Schemas(BTreeMap<String, Value>);
 
 impl Schemas {
-    /// A reference to a message's schema.
+    /// Returns a reference to a message's schema.
     fn reference(&mut self, message: &MessageDescriptor) -> Value {
         let name = name_of(message.full_name());
         if !self.0.contains_key(&name) {
-            // Held while its own fields are looked at: messages may refer to one another.
+            // The placeholder stops the recursion if messages refer to one another.
             self.0.insert(name.clone(), Value::Null);
             let fields: Vec<_> = message.fields().collect();
             let mut schema = self.object(&fields, false);
@@ -408,7 +408,7 @@ impl Schemas {
         json!({ "$ref": format!("#/components/schemas/{name}") })
     }
 
-    /// An object with these fields. What is sent must hold no others; what is answered may hold more some day.
+    /// Returns an object schema with these fields. Requests are `closed`; responses may gain fields in later releases.
     fn object(&mut self, fields: &[FieldDescriptor], closed: bool) -> Value {
         let mut properties = Map::new();
         for field in fields {
@@ -476,7 +476,7 @@ fn words_of(words: &EnumDescriptor) -> Value {
     json!({ "type": "string", "enum": words })
 }
 
-/// `AuditRecord.Change` of `meshkit.v1.AuditRecord.Change`.
+/// Strips the package: `meshkit.v1.AuditRecord.Change` becomes `AuditRecord.Change`.
 fn name_of(full_name: &str) -> String {
     full_name.strip_prefix("meshkit.v1.").unwrap_or(full_name).to_owned()
 }

@@ -1,4 +1,4 @@
-//! HTTP requests to RPC messages.
+//! Converts HTTP requests to RPC messages.
 
 use std::time::Duration;
 
@@ -23,13 +23,13 @@ use crate::{
     },
 };
 
-/// The most parameters of a query.
+/// Maximum number of query parameters.
 const PARAMETERS_MAX: usize = 64;
 
 /// Charsets that a body may declare. The decoder recognises the encoding from the bytes.
 const CHARSETS: [&str; 6] = ["utf-8", "utf8", "us-ascii", "utf-16", "utf-16le", "utf-16be"];
 
-/// `method_not_allowed`, naming what is.
+/// Returns `method_not_allowed` with the allowed methods.
 pub(crate) fn other_verb(allowed: &[&str]) -> Error {
     let allowed = allowed.join(", ");
     Error::new(Code::MethodNotAllowed, format!("this path takes {allowed}"))
@@ -47,7 +47,7 @@ pub(crate) fn check_content_type(method: &Method, head: &Head) -> Result<(), Err
     };
     let encoding = head.headers.get(header::CONTENT_ENCODING);
     if encoding.is_some_and(|encoding| !encoding.as_bytes().eq_ignore_ascii_case(b"identity")) {
-        return wrong("compressed bodies are not read".to_owned());
+        return wrong("compressed bodies are not supported".to_owned());
     }
     let Some(value) = head.headers.get(header::CONTENT_TYPE) else {
         let empty = head
@@ -55,7 +55,7 @@ pub(crate) fn check_content_type(method: &Method, head: &Head) -> Result<(), Err
             .get(header::CONTENT_LENGTH)
             .is_none_or(|length| length == "0")
             && !head.headers.contains_key(header::TRANSFER_ENCODING);
-        // A verb without a body needs no type, and nor does a stream that may turn out to be empty.
+        // No type is needed if the method has no body, or if the body may turn out to be empty.
         return if empty || !method.http.body {
             Ok(())
         } else {
@@ -72,7 +72,7 @@ pub(crate) fn check_content_type(method: &Method, head: &Head) -> Result<(), Err
     };
     let shown = || -> String { text.chars().take(80).flat_map(char::escape_default).collect() };
     if !kind.trim().eq_ignore_ascii_case("application/json") {
-        return wrong(format!("`{}` is not understood here", shown()));
+        return wrong(format!("the content type `{}` is not supported", shown()));
     }
     if parameters.split(';').any(is_other_charset) {
         return wrong(format!(
@@ -83,7 +83,7 @@ pub(crate) fn check_content_type(method: &Method, head: &Head) -> Result<(), Err
     Ok(())
 }
 
-/// The RPC's message, encoded: fields from the path, the query and the body.
+/// Builds the RPC's encoded message from the path, the query and the body.
 ///
 /// # Errors
 /// `invalid_argument`, naming the field.
@@ -108,7 +108,7 @@ pub(crate) fn request_message(
         let field = method
             .input
             .get_field_by_name(name)
-            .ok_or_else(|| Error::internal("a path without its field"))?;
+            .ok_or_else(|| Error::internal("a path variable has no matching field"))?;
         let value = read_parameter(&field, text)?;
         if message.has_field(&field) && *message.get_field(&field) != value {
             return Err(Error::invalid(
@@ -195,7 +195,7 @@ fn read_query(message: &mut DynamicMessage, descriptor: &MessageDescriptor, quer
             message.set_field(&field, value);
         } else if *message.get_field(&field) != value {
             let detail = format!(
-                "the parameter `{}` is there twice with different values",
+                "the parameter `{}` is given twice with different values",
                 field.json_name()
             );
             return Err(Error::invalid(field.json_name(), detail));
@@ -209,10 +209,10 @@ fn invalid(error: json::Error) -> Error {
     Error::invalid(&error.field, text)
 }
 
-/// The in-process gRPC request: the caller's headers, which repeat as metadata, and the message.
+/// Builds the in-process gRPC request from the message and the client's headers, which become metadata.
 ///
 /// # Errors
-/// The message is larger than gRPC can say.
+/// The message is too large for a gRPC frame.
 pub(crate) fn grpc_request(method: &'static Method, head: Head, message: &[u8]) -> Result<Request<RequestBody>, Error> {
     let framed = framing::frame(&[message]).ok_or_else(|| crate::wire::body::too_large(u32::MAX as usize))?;
     let mut request = Request::new(RequestBody::memory(framed));
@@ -227,7 +227,7 @@ pub(crate) fn grpc_request(method: &'static Method, head: Head, message: &[u8]) 
     ] {
         headers.remove(name);
     }
-    // What only gRPC callers can mean: read by the gRPC library, and not to be set from outside here.
+    // The gRPC library would act on these headers, so REST clients must not set them.
     for name in ["grpc-encoding", "grpc-accept-encoding", "grpc-timeout"] {
         headers.remove(name);
     }
@@ -236,7 +236,7 @@ pub(crate) fn grpc_request(method: &'static Method, head: Head, message: &[u8]) 
     Ok(request)
 }
 
-/// The kind of record that a method works on, as in `peer/p1`.
+/// Returns the kind of record that a method works on, as in `peer/p1`.
 pub(crate) fn kind_of(method: &Method) -> Option<&'static str> {
     match method.service.as_str() {
         "PeerService" | "JoinService" => Some("peer"),
@@ -249,7 +249,7 @@ pub(crate) fn kind_of(method: &Method) -> Option<&'static str> {
     }
 }
 
-/// The `id` of an encoded request; of one about a shard, namespace and number.
+/// Returns the `id` of an encoded request, or `namespace/number` for a shard.
 pub(crate) fn id_in(method: &Method, message: Bytes) -> Option<String> {
     let message = DynamicMessage::decode(method.input.clone(), message).ok()?;
     if let (Some(namespace), Some(shard)) = (
@@ -261,8 +261,8 @@ pub(crate) fn id_in(method: &Method, message: Bytes) -> Option<String> {
     message.get_field_by_name("id")?.as_str().map(str::to_owned)
 }
 
-/// Returns true if sending a change again does no harm: it is a dry run, or its idempotency key tells the second attempt
-/// from another change. Both can be said in a header or in the message.
+/// Returns true if a change is safe to resend, because it is a dry run or has an idempotency key. Either can be in a
+/// header or in the message.
 pub(crate) fn is_repeatable(method: &Method, headers: &HeaderMap, message: Option<Bytes>) -> bool {
     let key = field_of(method, message.clone(), "idempotency_key");
     let keyed = key.is_some_and(|key| key.as_str().is_some_and(|key| !key.is_empty()));

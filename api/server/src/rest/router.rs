@@ -1,5 +1,5 @@
-//! Which RPC a REST path and verb mean. The contract's own templates are matched: general routers cannot tell
-//! `/meshkit/peers/{id}:drain` from `/meshkit/peers/{id}`.
+//! Maps a REST path and verb to an RPC. It matches the contract's templates itself, because general-purpose routers
+//! cannot distinguish `/meshkit/peers/{id}:drain` from `/meshkit/peers/{id}`.
 
 use std::{borrow::Cow, collections::HashMap};
 
@@ -8,9 +8,9 @@ use proto::methods::{HttpVerb, Method, Segment};
 
 /// The prefix of canonical paths.
 const CANONICAL: &str = "meshkit";
-/// The older prefix, which serves the same.
+/// An older alias of the prefix.
 const ALIAS: &str = "control";
-/// The most segments that a path can have and still match.
+/// Maximum number of segments in a matching path.
 const SEGMENTS_MAX: usize = 8;
 
 /// Path templates by their number of segments.
@@ -23,14 +23,14 @@ pub(crate) struct Router {
 pub(crate) enum RouteMatch<'a> {
     /// An RPC.
     Method(&'static Method, Vec<(&'static str, Cow<'a, str>)>),
-    /// There is such a path, for these verbs.
+    /// The path exists, but only for these verbs.
     OtherVerb(Vec<&'static str>),
     /// There is no such path.
     Nothing,
 }
 
 impl Router {
-    /// A router over the contract.
+    /// Builds the router from the contract.
     pub(crate) fn new() -> Self {
         let mut by_length: HashMap<usize, Vec<&'static Method>> = HashMap::new();
         for method in proto::methods::all() {
@@ -42,7 +42,7 @@ impl Router {
         Self { by_length }
     }
 
-    /// What a verb and a path mean.
+    /// Matches a verb and a path.
     pub(crate) fn route<'a>(&self, verb: &Verb, path: &'a str) -> RouteMatch<'a> {
         let Some((segments, action)) = split(path) else {
             return RouteMatch::Nothing;
@@ -72,7 +72,8 @@ impl Router {
     }
 }
 
-/// The segments of a path, and what follows the last colon. None for a path that cannot match anything.
+/// Splits a path into its segments and the custom verb after the last colon. Returns `None` if it cannot match any
+/// route.
 fn split(path: &str) -> Option<(Vec<&str>, Option<&str>)> {
     let path = path.strip_prefix('/')?;
     let (path, action) = match path.rsplit_once(':') {
@@ -101,7 +102,7 @@ fn matches<'a>(method: &'static Method, segments: &[&'a str]) -> Option<Vec<(&'s
     Some(variables)
 }
 
-/// Undoes percent-encoding; in a query also `+` for a space. None where it is malformed or not UTF-8.
+/// Percent-decodes text, and in a query also decodes `+` as a space. Returns `None` if it is malformed or not UTF-8.
 pub(crate) fn decode(text: &str, query: bool) -> Option<Cow<'_, str>> {
     let plain = |byte: u8| byte != b'%' && !(query && byte == b'+');
     if text.bytes().all(plain) {
@@ -142,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_mean_methods() {
+    fn paths_route_to_their_methods() {
         assert_eq!(name(Verb::GET, "/meshkit/peers"), "ListPeers");
         assert_eq!(name(Verb::POST, "/meshkit/peers"), "RegisterPeer");
         assert_eq!(name(Verb::GET, "/control/peers/p1"), "GetPeer id=p1");
@@ -159,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn other_verbs_are_told_and_other_paths_are_not() {
+    fn wrong_verb_lists_allowed_verbs_and_unknown_path_matches_nothing() {
         assert_eq!(name(Verb::PUT, "/meshkit/peers"), "GET,HEAD,POST");
         assert_eq!(name(Verb::GET, "/meshkit/peers/p1:drain"), "POST");
         for nothing in [
@@ -184,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn percent_encoding_is_undone() {
+    fn percent_encoding_is_decoded() {
         assert_eq!(decode("a+b%20c", true).as_deref(), Some("a b c"));
         assert_eq!(decode("a+b%20c", false).as_deref(), Some("a+b c"));
         for bad in ["%", "%a", "%ag", "%ff"] {

@@ -1,9 +1,9 @@
-//! JSON straight from a message's bytes.
+//! Fast path that writes JSON directly from a message's encoded bytes.
 //!
-//! [`proto::json`] takes a message apart into values of its own before it writes them, which is most of the work where
-//! the same few messages are sent all day, as watches do. Here the bytes are read field by field, against shapes that are
-//! made once of the contract's descriptors. What is rare (numbers in fixed width, packed lists, a field that comes twice)
-//! is left to the long way: the text is the same, and a test says so for messages made at random.
+//! [`proto::json`] decodes a message into dynamic values first, which dominates the cost for watches. This module reads
+//! the bytes field by field, using shapes built once from the contract's descriptors. Rare cases (fixed-width numbers,
+//! packed lists, duplicate fields) fall back to that slow path. A test with random messages checks that both paths
+//! produce the same text.
 
 use std::{
     collections::HashMap,
@@ -22,7 +22,7 @@ use proto::json;
 /// The seconds since 1970 that JSON can show: the years 1 to 9999.
 const TIMES: RangeInclusive<i64> = -62_135_596_800..=253_402_300_799;
 
-/// The contract's messages, as far as it takes to write them.
+/// The shapes of the contract's messages.
 static SHAPES: LazyLock<Shapes> = LazyLock::new(Shapes::of_the_contract);
 
 struct Shapes {
@@ -33,15 +33,15 @@ struct Shapes {
 enum Shape {
     /// A message of the contract: its fields in the order in which they are written.
     Fields(Vec<Field>),
-    /// A time, which has a form of its own.
+    /// A timestamp, which has a special JSON form.
     Time,
-    /// Another of the well-known messages: rare, and left to who knows its form.
+    /// Any other well-known type. These are rare, so the slow path writes them.
     WellKnown(MessageDescriptor),
 }
 
 struct Field {
     number: u32,
-    /// Quoted, with the colon.
+    /// The quoted name, with the colon.
     name: Vec<u8>,
     kind: Kind,
     many: Cardinality,
@@ -50,12 +50,12 @@ struct Field {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Cardinality {
-    /// Left out where it is absent.
+    /// Omitted if absent.
     Optional,
-    /// Written with its default where it is absent.
+    /// Written with its default if absent.
     One,
     List,
-    /// Its keys are texts; `kind` is that of the values.
+    /// A map with string keys; `kind` is the kind of its values.
     Map,
 }
 
@@ -67,21 +67,22 @@ enum Kind {
     U64,
     Text,
     Bytes,
-    /// Each value's word, quoted.
+    /// An enum, with each value's quoted name.
     Word(Vec<(i32, Vec<u8>)>),
     Message(usize),
-    /// What is left to the long way.
-    Rare,
+    /// A kind that only the slow path supports.
+    Unsupported,
 }
 
-/// A value as it stands in the bytes.
+/// A field's value in wire form.
 #[derive(Clone, Copy)]
 enum RawValue<'w> {
     Number(u64),
     Bytes(&'w [u8]),
 }
 
-/// Writes the message `of` that `wire` encodes; none where it takes the long way. What `out` holds then is of no use.
+/// Writes the message of type `of` that `wire` encodes. Returns `None` if it needs the slow path; discard `out` in that
+/// case.
 pub(crate) fn write(of: &MessageDescriptor, wire: &[u8], out: &mut Vec<u8>) -> Option<()> {
     let shape = *SHAPES.by_name.get(of.full_name())?;
     let mut writer = Writer {
@@ -120,7 +121,7 @@ impl Shape {
                 (prost_reflect::Kind::Message(entry), true) => {
                     let texts = entry.map_entry_key_field().kind() == prost_reflect::Kind::String;
                     let value = Kind::of(entry.map_entry_value_field().kind(), by_name);
-                    (if texts { value } else { Kind::Rare }, Cardinality::Map)
+                    (if texts { value } else { Kind::Unsupported }, Cardinality::Map)
                 }
                 (kind, _) if field.is_list() => (Kind::of(kind, by_name), Cardinality::List),
                 (kind, _) if field.supports_presence() => (Kind::of(kind, by_name), Cardinality::Optional),
@@ -157,7 +158,7 @@ impl Kind {
                 });
                 Self::Word(words.collect())
             }
-            Of::Message(of) => by_name.get(of.full_name()).map_or(Self::Rare, |at| Self::Message(*at)),
+            Of::Message(of) => by_name.get(of.full_name()).map_or(Self::Unsupported, |at| Self::Message(*at)),
             Of::Double
             | Of::Float
             | Of::Sint32
@@ -165,13 +166,13 @@ impl Kind {
             | Of::Fixed32
             | Of::Fixed64
             | Of::Sfixed32
-            | Of::Sfixed64 => Self::Rare,
+            | Of::Sfixed64 => Self::Unsupported,
         }
     }
 }
 
 struct Writer<'w, 'o> {
-    /// The fields of the message that is written, behind those of the messages that it is in.
+    /// A stack of parsed fields: those of the enclosing messages, then those of the current one.
     found: Vec<(u32, RawValue<'w>)>,
     out: &'o mut Vec<u8>,
 }
@@ -197,7 +198,7 @@ impl<'w> Writer<'w, '_> {
         }
     }
 
-    /// Finds the fields of a message.
+    /// Parses the fields of a message onto the stack.
     fn read(&mut self, mut wire: &'w [u8]) -> Option<()> {
         while !wire.is_empty() {
             let (number, form) = decode_key(&mut wire).ok()?;
@@ -229,7 +230,7 @@ impl<'w> Writer<'w, '_> {
                 at += 1;
             }
             let value = self.found.get(begin..at)?.first().map(|(_, raw)| *raw);
-            // To be merged, which the long way does.
+            // Duplicate values must be merged, which the slow path does.
             if at - begin > 1 && matches!(field.many, Cardinality::One | Cardinality::Optional) {
                 return None;
             }
@@ -257,7 +258,7 @@ impl<'w> Writer<'w, '_> {
             }
         }
         self.out.push(b'}');
-        // Something is left: in another order, or of a newer release.
+        // Leftover fields are out of order or from a newer release.
         (at == end).then_some(())
     }
 
@@ -292,7 +293,7 @@ impl<'w> Writer<'w, '_> {
             }
             entries.push((key, value));
         }
-        // As they were encoded, unless somebody else did; and a key that comes twice is for the long way.
+        // Another encoder may not have sorted the keys. A duplicate key needs the slow path.
         entries.sort_by_key(|(key, _)| *key);
         if entries
             .windows(2)
@@ -313,7 +314,7 @@ impl<'w> Writer<'w, '_> {
         Some(())
     }
 
-    /// A value, or the default of its kind.
+    /// Writes a value, or the default of its kind.
     fn value(&mut self, kind: &Kind, raw: Option<RawValue<'w>>) -> Option<()> {
         let number = match raw {
             None => Some(0),
@@ -327,7 +328,7 @@ impl<'w> Writer<'w, '_> {
         };
         match kind {
             Kind::Bool => self.json(&(number? != 0)),
-            // The lower half is what counts, as for every reader of the format.
+            // Protobuf readers truncate to the low 32 bits.
             Kind::I32 => self.json(&(number? as i32)),
             Kind::I64 => self.json(&(number? as i64)),
             Kind::U32 => self.json(&(number? as u32)),
@@ -343,12 +344,12 @@ impl<'w> Writer<'w, '_> {
                 Some(())
             }
             Kind::Message(shape) => self.message(*shape, bytes?),
-            Kind::Rare => None,
+            Kind::Unsupported => None,
         }
     }
 
-    /// RFC 3339, as `prost_types` shows it: in UTC, with 0, 3, 6 or 9 digits of a second's fraction. Written here because each
-    /// record has two, and the formatter takes longer over them than over all the rest.
+    /// Writes RFC 3339 as `prost_types` does: in UTC, with 0, 3, 6 or 9 fractional digits. Each record has two
+    /// timestamps, and the standard formatter would take longer for them than for all other fields.
     fn time(&mut self, time: prost_types::Timestamp) -> Option<()> {
         if !TIMES.contains(&time.seconds) {
             return None;
@@ -382,7 +383,7 @@ impl<'w> Writer<'w, '_> {
         Some(())
     }
 
-    /// The last so many digits of a number, nine at most.
+    /// Writes the last `digits` digits of a number, at most nine.
     fn digits(&mut self, mut number: u32, digits: usize) {
         let mut text = [b'0'; 9];
         for place in text.iter_mut().take(digits).rev() {
@@ -397,16 +398,16 @@ impl<'w> Writer<'w, '_> {
     }
 }
 
-/// The year, month and day of so many days after 1970-01-01, in the proleptic Gregorian calendar. The calendar is counted from
-/// the 1st of March of the year 0, so that the leap day is a year's last, in eras of 400 years, which are all of one length
-/// (Howard Hinnant, "chrono-Compatible Low-Level Date Algorithms", `civil_from_days`).
+/// Converts days since 1970-01-01 to year, month and day in the proleptic Gregorian calendar. Years start on 1 March,
+/// so that the leap day comes last, and are grouped in 400-year eras of equal length. See `civil_from_days` in Howard
+/// Hinnant's "chrono-Compatible Low-Level Date Algorithms".
 fn date(days: i64) -> Option<(u32, u32, u32)> {
     const ERA: i64 = 146_097;
     let days = days.checked_add(719_468)?;
     let (era, of_era) = (days.div_euclid(ERA), days.rem_euclid(ERA));
     let year_of_era = (of_era - of_era / 1_460 + of_era / 36_524 - of_era / 146_096) / 365;
     let of_year = of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    // From March: the lengths of the months come again every five.
+    // Counted from March, month lengths repeat every five months.
     let from_march = (5 * of_year + 2) / 153;
     let day = of_year - (153 * from_march + 2) / 5 + 1;
     let month = if from_march < 10 {

@@ -18,13 +18,13 @@ impl Api {
         self.at(view.position().revision, v1::ListAlarmsResponse { items })
     }
 
-    /// How the peers are, as far as this node can tell.
+    /// Counts the peers by health, as far as this node knows.
     pub(super) fn census(&self, mesh: &MeshState) -> Census {
         let leads = self.core.handle.status().is_leader() && !self.core.is_standby();
         Census::of(mesh).heard(leads, self.core.presence.mass_silence())
     }
 
-    /// What the cluster agreed on, what only this node knows yet, and what is wrong with the mesh as a whole.
+    /// Returns the replicated alarms, this node's alarms that are not replicated yet, and mesh-wide alarms.
     pub(super) fn alarms(&self, view: &View, census: &Census) -> Vec<v1::Alarm> {
         let own = self.core.handle.node();
         let agreed = view.state().cluster.alarms().map(|(node, kind, alarm)| v1::Alarm {
@@ -66,7 +66,7 @@ impl Api {
         let (call, message) = (&received.call, &received.message);
         let node = NodeId(message.node);
         if message.name.eq_ignore_ascii_case(MASS_SILENCE) {
-            let why = "this alarm goes by itself, once few enough peers are silent";
+            let why = "cannot disarm this alarm: it clears automatically once few enough peers are silent";
             return Err(Error::invalid("name", why).hint("see `mesh presence list` and the runbook mass-silence"));
         }
         let Some(kind) = AlarmKind::parse(&message.name) else {
@@ -79,12 +79,12 @@ impl Api {
         let alarm = format!("{node}/{}", kind.word());
         let words = (message.reason.as_str(), message.ticket.as_str());
         let change = Change::of(&received, NodeAction::Disarm, format!("alarm/{alarm}"), words)?;
-        // What a follower knows may be old.
-        self.leading()?;
+        // A follower's state may be stale.
+        self.leader_status()?;
         let is_up = self.core.handle.view().state().cluster.has_alarm(node, kind);
         let rules = is_up.then_some(()).ok_or_else(|| Error::not_found("alarm", &alarm));
-        let way = self.decide(&received, &change, rules).await?;
-        if way.makes() {
+        let mode = self.decide(&received, &change, rules).await?;
+        if mode.applies_change() {
             let command = Command::ClearAlarm {
                 stamp: Stamp::default(),
                 node,
@@ -94,6 +94,6 @@ impl Api {
             };
             self.core.handle.propose_cluster(command, call.deadline).await?;
         }
-        Ok(way.mark(self.list_alarms_of(&self.core.handle.view())))
+        Ok(mode.mark(self.list_alarms_of(&self.core.handle.view())))
     }
 }

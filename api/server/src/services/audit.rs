@@ -20,11 +20,11 @@ use crate::{
     wire::convert,
 };
 
-/// How many revisions are taken from the store at once.
+/// Number of revisions read from the store per batch.
 const CHUNK: u64 = 256;
-/// How many revisions one page looks at, so that a filter that matches nothing costs a bounded amount. Such a page
+/// Maximum number of revisions scanned per page, which bounds the cost of a filter that matches nothing. Such a page
 /// may be short or empty and still have a cursor.
-const LOOKED_AT_MAX: u64 = 20_000;
+const SCANNED_MAX: u64 = 20_000;
 
 #[tonic::async_trait]
 impl AuditService for Api {
@@ -44,16 +44,16 @@ impl AuditService for Api {
     }
 }
 
-/// What a page of the trail is made of.
+/// The parameters of a scan for one page of the audit trail.
 struct Scan {
     view: View,
-    /// What is asked for.
+    /// The client's request.
     request: v1::ListAuditRecordsRequest,
     trail: Trail,
-    /// Mesh time that it is limited to, in ms: from the one on, before the other.
+    /// The range of mesh time in ms: `from_ms` inclusive, `to_ms` exclusive.
     from_ms: Option<u64>,
     to_ms: Option<u64>,
-    /// The range that is left, both ends included.
+    /// The remaining range of revisions, both ends included.
     first: Revision,
     last: Revision,
     limit: usize,
@@ -62,7 +62,7 @@ struct Scan {
 /// A page of the trail.
 struct ScanResult {
     items: Vec<v1::AuditRecord>,
-    /// The last revision that was looked at, where there is more.
+    /// The last scanned revision, if more remain.
     more_after: Option<Revision>,
 }
 
@@ -88,10 +88,10 @@ impl Api {
         if let Some(after) = &page.after {
             let after = after
                 .parse()
-                .map_err(|_| Error::invalid("cursor", "not a place in the trail"))?;
+                .map_err(|_| Error::invalid("cursor", "not a position in the audit trail"))?;
             match request.descending {
                 true => last = Revision(u64::saturating_sub(after, 1)),
-                // What is gone since the page before is refused, not skipped.
+                // Revisions compacted since the previous page cause an error instead of being skipped.
                 false if Revision(after).next() < floor => {
                     return Err(raft::Error::Compacted { oldest: floor }.into());
                 }
@@ -107,8 +107,8 @@ impl Api {
                 ticket: request.ticket.clone(),
                 outcome: request.outcome(),
             },
-            from_ms: moment("from", request.from.as_ref())?,
-            to_ms: moment("to", request.to.as_ref())?,
+            from_ms: timestamp_ms("from", request.from.as_ref())?,
+            to_ms: timestamp_ms("to", request.to.as_ref())?,
             request,
             first,
             last,
@@ -166,13 +166,13 @@ impl Api {
 }
 
 impl Scan {
-    /// Reads until the page is full, the range is through, or enough was looked at.
+    /// Reads until the page is full, the range ends, or the scan limit is reached.
     fn run(self, cancellation: &ReadCancellation) -> Result<ScanResult, Error> {
         let mut items = Vec::new();
         let (mut first, mut last) = self.range()?;
-        let (mut looked_at, mut bytes) = (0, 0);
+        let (mut scanned, mut bytes) = (0, 0);
         while first <= last {
-            if cancellation.is_over() || looked_at >= LOOKED_AT_MAX {
+            if cancellation.is_over() || scanned >= SCANNED_MAX {
                 break;
             }
             let units = self.chunk(first, last)?;
@@ -183,7 +183,7 @@ impl Scan {
                 if items.len() == self.limit || bytes >= PAGE_BYTES_MAX {
                     return Ok(ScanResult {
                         items,
-                        more_after: Some(self.seen(first, last)),
+                        more_after: Some(self.last_scanned(first, last)),
                     });
                 }
                 let revision = recorded.unit.position.revision;
@@ -191,7 +191,7 @@ impl Scan {
                     true => last = Revision(revision.0.saturating_sub(1)),
                     false => first = revision.next(),
                 }
-                looked_at += 1;
+                scanned += 1;
                 if self.trail.selects(&recorded) {
                     let item = convert::audit(&recorded, previous, self.request.include_canonical);
                     bytes += item.encoded_len();
@@ -199,16 +199,16 @@ impl Scan {
                 }
             }
         }
-        let more_after = (first <= last).then(|| self.seen(first, last));
+        let more_after = (first <= last).then(|| self.last_scanned(first, last));
         Ok(ScanResult { items, more_after })
     }
 
-    /// What is left of the range once it is held against the times: mesh time never steps back, so times are revisions.
+    /// Narrows the range of revisions to the time range. Mesh time never goes back, so times map to revisions.
     fn range(&self) -> Result<(Revision, Revision), Error> {
         let (mut first, mut last) = (self.first, self.last);
         if let Some(from_ms) = self.from_ms {
             let since = self.view.first_since(from_ms)?;
-            // What happened at the time may be among what is not kept: that must not look like nothing.
+            // The start time may fall in compacted history, which must not look like an absence of records.
             if since == self.view.oldest() && since > Revision(1) {
                 let oldest = self.view.unit(since)?;
                 if oldest.is_some_and(|oldest| oldest.unit.stamp.mesh_time_ms > from_ms) {
@@ -223,15 +223,15 @@ impl Scan {
         Ok((first, last))
     }
 
-    /// The revision that was looked at last, by what is left.
-    fn seen(&self, first: Revision, last: Revision) -> Revision {
+    /// Returns the last scanned revision, given the remaining range.
+    fn last_scanned(&self, first: Revision, last: Revision) -> Revision {
         match self.request.descending {
             true => last.next(),
             false => Revision(first.0.saturating_sub(1)),
         }
     }
 
-    /// The next revisions in the order asked for, each with the chain's hash before it.
+    /// Returns the next revisions in the requested order, each with the chain's hash before it.
     fn chunk(&self, first: Revision, last: Revision) -> Result<ChainedUnits, Error> {
         let (from, to) = match self.request.descending {
             true => (Revision(last.0.saturating_sub(CHUNK - 1)).max(first), last),
@@ -245,8 +245,8 @@ impl Scan {
     }
 }
 
-/// A time of the request in ms since 1970; the next millisecond where it lies between two.
-fn moment(field: &str, time: Option<&prost_types::Timestamp>) -> Result<Option<u64>, Error> {
+/// Converts a timestamp to ms since 1970, rounded up.
+fn timestamp_ms(field: &str, time: Option<&prost_types::Timestamp>) -> Result<Option<u64>, Error> {
     let Some(time) = time else { return Ok(None) };
     let seconds = u64::try_from(time.seconds);
     let nanos = u64::try_from(time.nanos).ok().filter(|nanos| *nanos < 1_000_000_000);
@@ -254,11 +254,11 @@ fn moment(field: &str, time: Option<&prost_types::Timestamp>) -> Result<Option<u
         (Ok(seconds), Some(nanos)) => Ok(Some(
             seconds.saturating_mul(1000).saturating_add(nanos.div_ceil(1_000_000)),
         )),
-        _ => Err(Error::invalid(field, "a time from 1970 on, as 2026-01-31T12:00:00Z")),
+        _ => Err(Error::invalid(field, "expected a time from 1970 on, such as 2026-01-31T12:00:00Z")),
     }
 }
 
-/// What a cursor of a listing is good for.
+/// Returns the filter that the list's cursors are bound to.
 fn filter_of(request: &v1::ListAuditRecordsRequest) -> Result<Filter, Error> {
     let text = |ms: Option<u64>| ms.map_or_else(String::new, |ms| ms.to_string());
     Ok(Filter::new(
@@ -270,8 +270,8 @@ fn filter_of(request: &v1::ListAuditRecordsRequest) -> Result<Filter, Error> {
             &request.outcome.to_string(),
             &request.ticket,
             &request.after_revision.to_string(),
-            &text(moment("from", request.from.as_ref())?),
-            &text(moment("to", request.to.as_ref())?),
+            &text(timestamp_ms("from", request.from.as_ref())?),
+            &text(timestamp_ms("to", request.to.as_ref())?),
             if request.descending { "descending" } else { "ascending" },
         ],
     ))

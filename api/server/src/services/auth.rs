@@ -70,7 +70,7 @@ impl AuthService for Api {
     }
 
     async fn begin_session(&self, request: Request<v1::BeginSessionRequest>) -> Result<Response<v1::Session>, Status> {
-        self.answer(request, |received| self.session_begins(received)).await
+        self.answer(request, |received| self.handle_begin_session(received)).await
     }
 
     async fn get_session(&self, request: Request<v1::GetSessionRequest>) -> Result<Response<v1::Session>, Status> {
@@ -113,7 +113,7 @@ impl AuthService for Api {
         &self,
         request: Request<v1::RevokeSessionsRequest>,
     ) -> Result<Response<v1::EndSessionsResponse>, Status> {
-        self.answer(request, |received| self.sessions_are_revoked(received))
+        self.answer(request, |received| self.handle_revoke_sessions(received))
             .await
     }
 
@@ -145,14 +145,14 @@ impl AuthService for Api {
 }
 
 impl Api {
-    async fn session_begins(
+    async fn handle_begin_session(
         &self,
         received: ServiceRequest<v1::BeginSessionRequest>,
     ) -> Result<Response<v1::Session>, Error> {
         let principal = &received.call.principal;
         if principal.proof != Proof::Jwt {
             return Err(
-                Error::invalid("Authorization", "a session is traded for a bearer token alone")
+                Error::invalid("Authorization", "only a bearer token can be exchanged for a session")
                     .hint("send `Authorization: Bearer <token>`; other credentials need no session"),
             );
         }
@@ -161,7 +161,7 @@ impl Api {
             None => most,
             Some(asked) => convert::checked_duration(asked)
                 .filter(|_| asked.seconds >= 1)
-                .ok_or_else(|| Error::invalid("lifetime", "a second at least"))?
+                .ok_or_else(|| Error::invalid("lifetime", "must be at least one second"))?
                 .min(most),
         };
         let now_ms = self.core.clock.wall_ms();
@@ -185,7 +185,7 @@ impl Api {
         Ok(answer)
     }
 
-    async fn sessions_are_revoked(
+    async fn handle_revoke_sessions(
         &self,
         received: ServiceRequest<v1::RevokeSessionsRequest>,
     ) -> Result<Response<v1::EndSessionsResponse>, Error> {
@@ -205,13 +205,13 @@ impl Api {
             self.core
                 .may_force(call, "sessions.revoke", format!("sessions/{subject}"))?;
         }
-        let reason = headers::words(&received.headers, headers::REASON, "reason", reason)?;
-        let ticket = headers::words(&received.headers, headers::TICKET, "ticket", ticket)?;
+        let reason = headers::audit_text(&received.headers, headers::REASON, "reason", reason)?;
+        let ticket = headers::audit_text(&received.headers, headers::TICKET, "ticket", ticket)?;
         let end = EndSessions { subject, id: None };
         self.propose_session(&received, end, &reason, &ticket).await
     }
 
-    /// Ends sessions, and says how many.
+    /// Ends sessions, and returns their number.
     async fn propose_session<T>(
         &self,
         received: &ServiceRequest<T>,
@@ -226,7 +226,7 @@ impl Api {
         Ok(self.at(revision, v1::EndSessionsResponse { ended }))
     }
 
-    /// Commits a command about sessions by way of whichever node was asked: browsers follow no redirects to others.
+    /// Commits a session command from any node, because browsers cannot follow a redirect to the leader.
     async fn session_revision<T>(
         &self,
         received: &ServiceRequest<T>,
@@ -267,7 +267,7 @@ fn shown(principal: &Principal, secret: &Secret, expires_ms: u64) -> v1::Session
     }
 }
 
-/// Keeps an answer out of every cache.
+/// Forbids caching of a response.
 pub(super) fn private<A>(response: Response<A>) -> Response<A> {
     let (metadata, message, extensions) = response.into_parts();
     let mut headers = metadata.into_headers();
@@ -278,12 +278,12 @@ pub(super) fn private<A>(response: Response<A>) -> Response<A> {
 fn set_cookie<A>(response: &mut Response<A>, cookie: &str) -> Result<(), Error> {
     let value = cookie
         .parse()
-        .map_err(|_| Error::internal("a cookie that no header can carry"))?;
+        .map_err(|_| Error::internal("cannot encode the cookie in a header"))?;
     response.metadata_mut().insert(header::SET_COOKIE.as_str(), value);
     Ok(())
 }
 
 fn no_session() -> Error {
-    Error::invalid("Cookie", "the request was not sent by way of a session")
+    Error::invalid("Cookie", "the request was not authenticated by a session")
         .hint("begin one: `POST /meshkit/session` with a token")
 }

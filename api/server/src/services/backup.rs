@@ -16,10 +16,10 @@ use tonic::{Request, Response, Status};
 use super::{Api, ServiceRequest};
 use crate::{Error, call::Call, core::Core, telemetry::metrics::BackupLabels, wire::headers};
 
-/// How long the audit trail is tried to be told of a backup that is taken without a quorum if need be.
+/// Timeout for auditing a backup that may be taken without a quorum.
 const NOTE_WITHIN: Duration = Duration::from_secs(3);
 
-/// How long the disk may take for the next piece.
+/// Timeout for reading the next chunk from disk.
 const PIECE_WITHIN: Duration = Duration::from_secs(30);
 
 type Chunks = Pin<Box<dyn Stream<Item = Result<v1::BackupChunk, Status>> + Send>>;
@@ -33,13 +33,13 @@ impl BackupService for Api {
     }
 }
 
-/// A backup on its way to a caller.
+/// A backup that is being sent to a client.
 struct BackupTransfer {
     backup: raft::Backup,
     call: Arc<Call>,
     core: Arc<Core>,
     bytes: u64,
-    /// How it ended; by the caller's leaving until it is known better.
+    /// The outcome for logs and metrics. It is `left` (client disconnected) until the transfer completes or fails.
     end: &'static str,
     _permit: OwnedSemaphorePermit,
 }
@@ -60,7 +60,7 @@ impl Api {
         let call = &received.call;
         let backup = tokio::time::timeout_at(call.deadline, self.core.handle.backup())
             .await
-            .map_err(|_| Error::new(Code::DeadlineExceeded, "the backup could not be begun in time"))??;
+            .map_err(|_| Error::new(Code::DeadlineExceeded, "cannot start the backup before the deadline"))??;
         let revision = backup.header().position.revision;
         let sending = BackupTransfer {
             backup,
@@ -81,10 +81,10 @@ impl Api {
         Ok(self.at(revision, chunks))
     }
 
-    /// Records in the audit trail who takes the mesh away. Once this node has applied that, it has applied everything
-    /// that was acknowledged before the backup was asked for.
+    /// Records the backup and its caller in the audit trail. Once this node has applied that record, it has applied
+    /// every write acknowledged before the request.
     ///
-    /// Without a quorum a backup is all that is left to be taken; then the node's log alone says so.
+    /// A local backup must work without a quorum. In that case only the node's log records it.
     async fn note_backup(&self, received: &ServiceRequest<v1::SaveBackupRequest>) -> Result<(), Error> {
         let (call, handle) = (&received.call, &self.core.handle);
         let v1::SaveBackupRequest { reason, ticket } = &received.message;
@@ -102,15 +102,15 @@ impl Api {
         };
         let local = headers::consistency(&received.headers)? == Consistency::Local;
         let deadline = if local {
-            // A leader that is gone may just not answer; then there has to be time left for the backup.
+            // A dead leader may never respond, and time must remain for the backup.
             call.deadline.min(Instant::now() + NOTE_WITHIN)
         } else {
             call.deadline
         };
         match self.record_node_action(call, request, deadline).await {
             Err(error) if local && error.is_retryable() => {
-                tracing::warn!(request_id = %call.request_id, actor = %call.principal.subject, %error, "a backup is \
-                    taken that the audit trail cannot be told of");
+                tracing::warn!(request_id = %call.request_id, actor = %call.principal.subject, %error, "backup taken \
+                    without an audit record");
                 Ok(())
             }
             recorded => Ok(recorded??),
@@ -122,7 +122,7 @@ impl BackupTransfer {
     async fn next(&mut self) -> Result<Option<Vec<u8>>, Error> {
         let piece = tokio::time::timeout(PIECE_WITHIN, self.backup.next()).await;
         let piece = piece
-            .map_err(|_| Error::new(Code::Unavailable, "this node's disk does not answer").hint("ask another node"))
+            .map_err(|_| Error::new(Code::Unavailable, "this node's disk does not respond").hint("ask another node"))
             .and_then(|piece| Ok(piece?));
         let piece = self.core.check_not_revoked(&self.call.principal).and(piece);
         match &piece {

@@ -1,6 +1,6 @@
-//! Changes of the nodes themselves: members, leadership, alarms. They are no commands of the mesh, so what apply does for
-//! those is done here: the rules are looked at, a dry run ends, a retry is known, and the audit trail is told, all before
-//! the change is made.
+//! Changes to the nodes themselves: membership, leadership and alarms. They are not mesh commands, so this module does
+//! for them what apply does for commands. Before a change is made, it checks the rules, handles dry runs, recognises
+//! retries and writes the audit record.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -20,14 +20,14 @@ use crate::{
     wire::headers::{self, APPROVAL_NEEDED, DRY_RUN, IDEMPOTENCY_KEY, REASON, TICKET},
 };
 
-/// How long the trail is tried to be told of what is done to one node alone.
+/// Timeout for auditing a node-local action.
 const NOTE_WITHIN: Duration = Duration::from_secs(3);
-/// The feature level from which on the trail has these changes.
+/// The first feature level at which these changes are audited.
 const LEVEL: u32 = 2;
-/// The feature level from which on such changes may need approval.
+/// The first feature level at which these changes may need approval.
 const APPROVALS_LEVEL: u32 = 3;
 
-/// A change that somebody asks for.
+/// A requested change.
 pub(super) struct Change {
     action: NodeAction,
     subject: String,
@@ -41,16 +41,16 @@ pub(super) struct Change {
 /// The action to take on a change that has passed its checks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ChangeMode {
-    /// It is only looked at; with who would have to agree.
+    /// Preview only. Holds the approvers that the change would need.
     DryRun(Approvers),
-    /// It is made.
+    /// Make the change.
     New,
-    /// It is made if it is not there yet: it was asked for before, under the same key.
+    /// A retry with the same idempotency key. Make the change unless it is already made.
     Again,
 }
 
 impl Change {
-    /// What a request says of a change beside what it changes.
+    /// Reads a change's options from the request.
     pub(super) fn of<T: prost::Message>(
         received: &ServiceRequest<T>,
         action: NodeAction,
@@ -60,8 +60,8 @@ impl Change {
         let given = &received.headers;
         headers::no_etag(given)?;
         let dry_run = headers::dry_run(given, false)?;
-        let reason = headers::words(given, REASON, "reason", reason)?.into_owned();
-        let ticket = headers::words(given, TICKET, "ticket", ticket)?.into_owned();
+        let reason = headers::audit_text(given, REASON, "reason", reason)?.into_owned();
+        let ticket = headers::audit_text(given, TICKET, "ticket", ticket)?.into_owned();
         for (field, text, limit) in [
             ("reason", &reason, Origin::REASON_BYTES_MAX),
             ("ticket", &ticket, Origin::TICKET_BYTES_MAX),
@@ -91,7 +91,7 @@ impl Change {
         })
     }
 
-    /// Adds how the change is made, for the person who has to agree to it.
+    /// Adds a parameter of the change, which approvers see.
     pub(super) fn with(mut self, term: &str, value: impl ToString) -> Self {
         self.terms.insert(term.to_owned(), value.to_string());
         self
@@ -101,7 +101,7 @@ impl Change {
         self.dry_run
     }
 
-    /// Reason and ticket in one line.
+    /// Returns reason and ticket in one line.
     pub(super) fn why(&self) -> String {
         match self.ticket.is_empty() {
             true => self.reason.clone(),
@@ -111,36 +111,37 @@ impl Change {
 }
 
 impl ChangeMode {
-    /// Whether anything is done.
-    pub(super) fn makes(self) -> bool {
+    /// Returns true if the change is to be made.
+    pub(super) fn applies_change(self) -> bool {
         match self {
             Self::DryRun(_) => false,
             Self::New | Self::Again => true,
         }
     }
 
-    /// Says in an answer what it is.
+    /// Adds the dry-run or replay headers to a response.
     pub(super) fn mark<A>(self, mut answer: Response<A>) -> Response<A> {
-        let told = answer.metadata_mut();
-        let mut tell = |name: &'static str, value| {
-            told.insert(name, tonic::metadata::MetadataValue::from_static(value));
+        let metadata = answer.metadata_mut();
+        let mut set_header = |name: &'static str, value| {
+            metadata.insert(name, tonic::metadata::MetadataValue::from_static(value));
         };
         match self {
             Self::DryRun(approvers) => {
-                tell(DRY_RUN, "true");
+                set_header(DRY_RUN, "true");
                 if approvers != Approvers::None {
-                    tell(APPROVAL_NEEDED, approvers.word());
+                    set_header(APPROVAL_NEEDED, approvers.word());
                 }
             }
             Self::New => {}
-            Self::Again => tell(REPLAYED, "true"),
+            Self::Again => set_header(REPLAYED, "true"),
         }
         answer
     }
 }
 
 impl Api {
-    /// What is to become of a change, given what the rules say of it. Where it is to be made, the audit trail has it now.
+    /// Decides how to handle a change, given the result of its rule checks. A change that is to be made is audited
+    /// before this returns.
     pub(super) async fn decide<T>(
         &self,
         received: &ServiceRequest<T>,
@@ -152,9 +153,9 @@ impl Api {
             return rules.map(|()| ChangeMode::DryRun(protection::approvers(&view.state().mesh, change.action.word())));
         }
         if let Err(error) = rules
-            && !self.asked_before(received, change)?
+            && !self.is_retry(received, change)?
         {
-            return Err(self.refused(received, change, error));
+            return Err(self.audit_rejection(received, change, error));
         }
         if self.core.is_standby() {
             return self.decide_in_cluster(&received.call, change).await;
@@ -162,16 +163,16 @@ impl Api {
         if self.core.handle.view().state().mesh.feature_level() < LEVEL {
             return Ok(ChangeMode::New);
         }
-        let request = self.noted(received, change)?;
+        let request = self.audit_request(received, change)?;
         let committed = self.core.handle.propose(request, received.call.deadline).await?;
         // An active cluster without its lease must also be able to replace a node.
         if let Answer::Refused(Rejection::NotActive { .. }) = committed.answer {
             return self.decide_in_cluster(&received.call, change).await;
         }
-        if let Some(waits) = self.core.waits(&received.call, &committed.answer).await {
-            return Err(waits);
+        if let Some(pending) = self.core.pending_approval_error(&received.call, &committed.answer).await {
+            return Err(pending);
         }
-        way(&committed.answer)
+        change_mode(&committed.answer)
     }
 
     /// Approves and records a change through the cluster's own trail.
@@ -185,7 +186,7 @@ impl Api {
         Ok(ChangeMode::New)
     }
 
-    /// Records what this node does on its own: in the audit trail if possible, otherwise in the cluster's trail.
+    /// Records a node-local action: in the audit trail if possible, otherwise in the cluster's trail.
     pub(super) async fn record_node_action(
         &self,
         call: &Call,
@@ -219,19 +220,19 @@ impl Api {
             .map(Ok)
     }
 
-    /// Whether the same change was asked for under the same key.
-    fn asked_before<T>(&self, received: &ServiceRequest<T>, change: &Change) -> Result<bool, Error> {
+    /// Returns true if the same change was already requested with the same idempotency key.
+    fn is_retry<T>(&self, received: &ServiceRequest<T>, change: &Change) -> Result<bool, Error> {
         let view = self.core.handle.view();
         let mesh = &view.state().mesh;
         if change.idempotency.is_none() || mesh.feature_level() < LEVEL {
             return Ok(false);
         }
         let stamp = self.core.stamp(view.state());
-        let preview = statemachine::preview(view.state(), &self.noted(received, change)?.stamp(stamp));
+        let preview = statemachine::preview(view.state(), &self.audit_request(received, change)?.stamp(stamp));
         let Answer::Recorded(recorded) = &preview.answer else {
             return Ok(false);
         };
-        // A request that waited for approval then was not carried out.
+        // A first attempt that was staged for approval was not carried out.
         Ok(match &recorded.unit.outcome {
             Outcome::Replayed { of } => !matches!(
                 view.unit(*of)?.as_deref().map(|first| &first.unit.outcome),
@@ -242,8 +243,8 @@ impl Api {
         })
     }
 
-    /// A change that was noted could not be made, or was refused before it was: the trail is told of it.
-    pub(super) fn refused<T>(&self, received: &ServiceRequest<T>, change: &Change, error: Error) -> Error {
+    /// Audits a change that was rejected, or that failed after it was recorded.
+    pub(super) fn audit_rejection<T>(&self, received: &ServiceRequest<T>, change: &Change, error: Error) -> Error {
         match error.code() {
             Code::Rule | Code::NotFound => {}
             _ => return error,
@@ -254,25 +255,25 @@ impl Api {
         error
     }
 
-    /// Tells the trail of what was done to this node alone, as well as that can be done soon: the node is looked into
-    /// where things are not as they should be.
-    pub(super) async fn tell<T>(&self, received: &ServiceRequest<T>, change: &Change) -> Result<(), Error> {
+    /// Audits a node-local action on a best-effort basis. It must not block for long, because operators use these
+    /// actions during outages.
+    pub(super) async fn audit_best_effort<T>(&self, received: &ServiceRequest<T>, change: &Change) -> Result<(), Error> {
         let handle = &self.core.handle;
         let has_trail = self.core.is_standby() || handle.view().state().mesh.feature_level() >= LEVEL;
         if !has_trail || !handle.status().quorum.ok {
             return Ok(());
         }
         let deadline = received.call.deadline.min(Instant::now() + NOTE_WITHIN);
-        let told = self
-            .record_node_action(&received.call, self.noted(received, change)?, deadline)
+        let recorded = self
+            .record_node_action(&received.call, self.audit_request(received, change)?, deadline)
             .await;
-        if let Err(error) = told {
-            tracing::warn!(request_id = %received.call.request_id, %error, "the audit trail could not be told of a change");
+        if let Err(error) = recorded {
+            tracing::warn!(request_id = %received.call.request_id, %error, "cannot audit node change");
         }
         Ok(())
     }
 
-    fn noted<T>(&self, received: &ServiceRequest<T>, change: &Change) -> Result<Request, Error> {
+    fn audit_request<T>(&self, received: &ServiceRequest<T>, change: &Change) -> Result<Request, Error> {
         let call = &received.call;
         let (action, subject) = (change.action, change.subject.clone());
         let level = self.core.handle.view().state().mesh.feature_level();
@@ -294,20 +295,20 @@ impl Api {
     }
 }
 
-/// What the trail's answer means for the change.
-fn way(answer: &Answer) -> Result<ChangeMode, Error> {
+/// Converts the result of the audit proposal to the mode of the change.
+fn change_mode(answer: &Answer) -> Result<ChangeMode, Error> {
     match answer {
         Answer::Recorded(recorded) => match &recorded.unit.outcome {
             Outcome::Applied { .. } => Ok(ChangeMode::New),
             Outcome::Replayed { .. } => Ok(ChangeMode::Again),
             Outcome::Rejected(rejection) => Err(Error::from(rejection.clone())),
-            Outcome::Staged { .. } => Err(Error::internal("a change that waits was taken for one that is made")),
+            Outcome::Staged { .. } => Err(Error::internal("a staged change was treated as approved")),
         },
         Answer::Refused(rejection) => Err(Error::from(rejection.clone())),
         Answer::AlreadyHere
         | Answer::ReplicationRefused(_)
         | Answer::Cluster(_)
         | Answer::Batch(_)
-        | Answer::Seed(_) => Err(Error::internal("a note was answered as something else")),
+        | Answer::Seed(_) => Err(Error::internal("unexpected result type for an audit note")),
     }
 }

@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status};
 use super::{Api, ServiceRequest};
 use crate::{error::endpoint, ports::CertificateExpiry, wire::convert};
 
-/// A member that has not answered its leader for so long counts as unreachable.
+/// A member that has not responded to its leader for this long counts as unreachable.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(3);
 /// The time limit for asking this cluster's leader about the other regions.
 const OUTAGE_TIMEOUT: Duration = Duration::from_millis(300);
@@ -130,7 +130,7 @@ impl Api {
         self.at(view.position().revision, answer)
     }
 
-    /// The cluster as this node sees it. Needs no quorum.
+    /// Returns the cluster's status as this node sees it. Needs no quorum.
     pub(super) fn status(&self) -> Response<v1::Status> {
         let status = self.core.handle.status();
         let view = self.core.handle.view();
@@ -195,7 +195,7 @@ impl Api {
         self.at(mesh.position().revision, answer)
     }
 
-    /// Marks a sound cluster as unhealthy if its replicated mesh takes no writes.
+    /// Marks an otherwise healthy cluster as unhealthy if its replicated mesh accepts no writes.
     async fn add_outage(&self, status: &mut v1::Status, deadline: Instant) {
         if status.role.is_empty() || !status.quorum || !status.unhealthy_reason.is_empty() {
             return;
@@ -216,7 +216,7 @@ impl Api {
     }
 }
 
-/// How shards are, and how many of them may be served by nobody.
+/// Counts shards by status, and those that may be unserved.
 fn shards(mesh: &MeshState, census: &Census) -> v1::status::ShardsByStatus {
     let of = |status| number(mesh.shards_of_status(status));
     v1::status::ShardsByStatus {
@@ -233,10 +233,10 @@ fn number(count: u64) -> u32 {
     u32::try_from(count).unwrap_or(u32::MAX)
 }
 
-/// From how many days before its end on a certificate is warned of, and when that becomes urgent.
+/// Days before a certificate's expiry at which the urgent and the early warning start.
 const CERTIFICATE_WARNING_DAYS: [u64; 2] = [7, 30];
 
-/// What an operator should see to, as far as this node knows.
+/// Returns the problems known to this node that need an operator's attention.
 fn warnings(status: &RaftStatus, expiry: Option<&CertificateExpiry>, wall_ms: u64) -> Vec<String> {
     let voteless = status.recovering.then(|| {
         let node = status.node;
@@ -244,21 +244,21 @@ fn warnings(status: &RaftStatus, expiry: Option<&CertificateExpiry>, wall_ms: u6
             format!("; {} MiB of a snapshot have arrived", bytes >> 20)
         });
         format!(
-            "node {node} has no vote yet: its log is new, and it has to hold first what was acknowledged before{arrived}"
+            "node {node} has no vote yet: its log is new, and it must first receive all acknowledged entries{arrived}"
         )
     });
-    let strange = (!status.introduced).then(|| {
+    let unannounced = (!status.introduced).then(|| {
         let node = status.node;
         format!("node {node} was only just started: its cluster does not know of this start yet")
     });
     voteless
         .into_iter()
-        .chain(strange)
-        .chain(expiry.and_then(|expiry| runs_out(expiry, wall_ms)))
+        .chain(unannounced)
+        .chain(expiry.and_then(|expiry| expiry_warning(expiry, wall_ms)))
         .collect()
 }
 
-/// Why a node without a membership cannot tell how its cluster is, and what to do.
+/// Returns the reason and hint for a node that has no membership, and so cannot report its cluster's status.
 fn no_data(status: &RaftStatus) -> (String, String) {
     let node = status.node;
     match &status.leader {
@@ -273,8 +273,8 @@ fn no_data(status: &RaftStatus) -> (String, String) {
     }
 }
 
-/// Whether a certificate has to be renewed.
-fn runs_out(expiry: &CertificateExpiry, wall_ms: u64) -> Option<String> {
+/// Returns a warning if a certificate must be renewed.
+fn expiry_warning(expiry: &CertificateExpiry, wall_ms: u64) -> Option<String> {
     let left_s = expiry.not_after_s.saturating_sub(wall_ms / 1_000);
     let days = left_s / 86_400;
     let [urgent, soon] = CERTIFICATE_WARNING_DAYS;
@@ -304,21 +304,21 @@ fn nodes(status: &RaftStatus, view: &View) -> Vec<v1::Node> {
 }
 
 fn node(status: &RaftStatus, member: &Member) -> v1::Node {
-    use v1::node::Role as Shown;
+    use v1::node::Role as NodeRole;
     let leads = status.leader.as_ref().is_some_and(|leader| leader.node == member.node);
-    // Without a leader each node tells whom it reaches.
+    // Without a leader, each node reports which members it can reach.
     let knows = status.is_leader() || !status.quorum.ok;
     let silent = knows && !leads && member.last_contact.is_none_or(|ago| ago > UNREACHABLE_AFTER);
     let role = if leads {
-        Shown::Leader
+        NodeRole::Leader
     } else if silent {
-        Shown::Unreachable
+        NodeRole::Unreachable
     } else if member.node == status.node && status.role == Role::Candidate {
-        Shown::Candidate
+        NodeRole::Candidate
     } else if member.voter {
-        Shown::Follower
+        NodeRole::Follower
     } else {
-        Shown::Learner
+        NodeRole::Learner
     };
     v1::Node {
         id: member.node.0,

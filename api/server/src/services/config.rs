@@ -55,7 +55,7 @@ impl ConfigService for Api {
                     command.reset.push(name);
                     continue;
                 }
-                // Apply says that there is no such setting, which is no help to somebody who sees it in the list.
+                // Apply would report an unknown setting, which would confuse an operator who sees it in the list.
                 if let Some(needed) = definition_or_weight(&name)
                     .map(|found| found.level)
                     .filter(|needed| *needed > current)
@@ -120,7 +120,7 @@ impl ConfigService for Api {
 }
 
 impl Api {
-    /// The answer to a change of settings with the history that goes because of it; a repeated request deletes nothing more.
+    /// Adds the history that a settings change deletes to its response. A replayed request deletes nothing more.
     async fn with_loss(&self, call: &Call, before: View, mut answer: Response<v1::Config>) -> Response<v1::Config> {
         if answer.metadata().contains_key(REPLAYED) {
             return answer;
@@ -131,12 +131,12 @@ impl Api {
         answer
     }
 
-    /// What was set at a revision.
+    /// Returns the overrides at a revision.
     async fn config_at(&self, call: &Call, to: Revision) -> Result<Overrides, Error> {
         let view = self.core.read_active(call.deadline).await?;
         let newest = view.position().revision;
         if to.0 == 0 || to > newest {
-            let why = format!("name a revision from 1 to {newest}; `mesh config history` shows which there are");
+            let why = format!("name a revision from 1 to {newest}; `mesh config history` lists them");
             return Err(Error::invalid("toRevision", why));
         }
         let read = move |_: &ReadCancellation| Ok(view.record_at(Kind::Config, Config::ID, to)?);
@@ -158,7 +158,7 @@ impl Api {
             None => page.revision().next(),
             Some(text) => Revision(
                 text.parse()
-                    .map_err(|_| Error::invalid("cursor", "is not one of ours"))?,
+                    .map_err(|_| Error::invalid("cursor", "not a cursor of this list"))?,
             ),
         };
         let (view, most) = (page.view.clone(), page.limit.saturating_add(1));
@@ -189,7 +189,7 @@ impl Api {
     }
 }
 
-/// The version that a revision made of the settings.
+/// Returns the settings version that a revision created.
 fn version(recorded: &Recorded) -> Option<v1::ConfigVersion> {
     let unit = &recorded.unit;
     let change = unit
@@ -248,7 +248,7 @@ fn version(recorded: &Recorded) -> Option<v1::ConfigVersion> {
     })
 }
 
-/// Describes the change of one setting; none if its value stayed.
+/// Describes the change of one setting. Returns `None` if its value is unchanged.
 fn setting_change(name: &str, definition: &Definition, before: u64, after: u64) -> Option<v1::config_version::Change> {
     (before != after).then(|| v1::config_version::Change {
         name: name.to_owned(),

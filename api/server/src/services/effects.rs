@@ -1,4 +1,4 @@
-//! What a request that waits for approval would change, field by field.
+//! Computes the field-level changes that a pending approval request would make.
 
 use std::collections::BTreeMap;
 
@@ -13,9 +13,9 @@ use statemachine::{
 use super::history_loss::RetainedHistory;
 use crate::wire::convert;
 
-/// The most records that are shown one by one.
+/// Maximum number of records shown.
 const SHOWN_MAX: usize = 200;
-/// What changes with every change, and says nothing about what was asked for.
+/// Bookkeeping fields, which are omitted because every change affects them.
 const BOOKKEEPING: [&str; 6] = [
     "version",
     "etag",
@@ -25,8 +25,8 @@ const BOOKKEEPING: [&str; 6] = [
     "createdRevision",
 ];
 
-/// A request for approval with what it would change now, or why it cannot be approved any more; and what of history would be
-/// kept, if it changes that.
+/// Converts an approval request, with its current effects or the reason why it is stale. Also returns the retained
+/// history, if the request changes it.
 pub(crate) fn approval(mesh: &MeshState, approval: &Approval) -> (v1::Approval, Option<RetainedHistory>) {
     let (mut shown, mut kept) = (convert::approval(approval), None);
     if !approval.is_pending() {
@@ -99,7 +99,7 @@ fn of(mesh: &MeshState, approval: &Approval, effects: &Effects) -> Vec<v1::appro
     outside.into_iter().chain(shown).collect()
 }
 
-/// A change that is made outside of the mesh's records.
+/// Describes a change to the nodes, which affects no mesh record.
 fn outside(change: &ChangeNodes) -> v1::approval::Effect {
     let terms = change.terms.iter().map(|(name, value)| v1::approval::Difference {
         field: name.clone(),
@@ -112,7 +112,7 @@ fn outside(change: &ChangeNodes) -> v1::approval::Effect {
     }
 }
 
-/// The leaves of a record's readable form by their path. What holds nothing is left out.
+/// Flattens a record's JSON form into values by path. Empty values are omitted.
 fn fields(record: &Record) -> BTreeMap<String, String> {
     let value = match record {
         Record::Peer(peer) => json::to_value(&convert::peer(peer)),

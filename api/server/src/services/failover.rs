@@ -33,7 +33,7 @@ impl Api {
             return self.run_on_cluster(&context, command, None).await;
         }
         if !context.is_dry_run() {
-            self.leading()?;
+            self.leader_status()?;
         }
         let view = self.core.read_active(context.call.deadline).await?;
         if let Some(retry) = self.retry_of(&context, &view, cause)? {

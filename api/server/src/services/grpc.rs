@@ -1,4 +1,4 @@
-//! The gRPC services of the node behind one door, for callers from the network and for REST in process alike.
+//! Dispatches to the node's gRPC services, for both network clients and in-process REST calls.
 
 use std::{convert::Infallible, sync::Arc};
 
@@ -48,7 +48,7 @@ pub(crate) enum ServiceId {
     Backup,
     Node,
     Auth,
-    /// No service of the library: watches make their own answers (see [`crate::watch`]).
+    /// Not a tonic service: watches build their own responses (see [`crate::watch`]).
     Watch,
     Health,
     Reflection,
@@ -57,7 +57,7 @@ pub(crate) enum ServiceId {
 }
 
 impl ServiceId {
-    /// The service of a path such as `/meshkit.v1.PeerService/DrainPeer`.
+    /// Returns the service of a path such as `/meshkit.v1.PeerService/DrainPeer`.
     pub(crate) fn of(path: &str) -> Option<Self> {
         let (service, _) = path.strip_prefix('/')?.split_once('/')?;
         match service {
@@ -142,7 +142,7 @@ impl Services {
         })
     }
 
-    /// Lets a service answer. The services are always ready, and never fail but by a status.
+    /// Calls a service. Services are always ready, and report failures only as a status.
     pub(crate) async fn call(&self, target: ServiceId, request: Request<RequestBody>) -> Response<Body> {
         // Cloning a service clones a reference count.
         let answer: Result<_, Infallible> = match target {
@@ -174,7 +174,7 @@ impl Services {
     }
 }
 
-/// The names of the services that are served, for tests that hold them against the contract.
+/// Returns the names of all served services.
 pub(crate) fn served() -> [&'static str; 17] {
     [
         <PeerServiceServer<services::Api> as NamedService>::NAME,
@@ -197,7 +197,7 @@ pub(crate) fn served() -> [&'static str; 17] {
     ]
 }
 
-/// Whether a request is gRPC. HTTP/1.1 cannot carry it.
+/// Returns true if a request is gRPC, which HTTP/1.1 cannot carry.
 pub(crate) fn is_grpc(head: &http::request::Parts) -> bool {
     let content_type = head.headers.get(header::CONTENT_TYPE).map(HeaderValue::as_bytes);
     matches!(head.version, http::Version::HTTP_2 | http::Version::HTTP_3)
@@ -208,25 +208,25 @@ pub(crate) fn is_grpc(head: &http::request::Parts) -> bool {
         })
 }
 
-/// The answer that a refusal is in gRPC: a status without a body.
+/// Converts an error to a gRPC response: a status without a body.
 pub(crate) fn refusal(error: Error, request_id: &str) -> Response<Body> {
     error.into_status(request_id).into_http()
 }
 
-/// Gives refusals that the gRPC library made up itself (a message that does not decode, an unknown method) the form
-/// of all others.
+/// Converts errors that tonic generates itself, such as for an undecodable message or an unknown method, to the API's
+/// error form.
 pub(crate) fn normalise(response: Response<Body>, request_id: &str) -> Response<Body> {
     let headers: &HeaderMap = response.headers();
     if headers.contains_key(CODE) || !headers.contains_key(Status::GRPC_STATUS) {
         return response;
     }
     match Status::from_header_map(headers) {
-        Some(status) if status.code() != tonic::Code::Ok => refusal(ours(&status), request_id),
+        Some(status) if status.code() != tonic::Code::Ok => refusal(to_api_error(&status), request_id),
         _ => response,
     }
 }
 
-fn ours(status: &Status) -> Error {
+fn to_api_error(status: &Status) -> Error {
     let found = Error::from_status(status);
     if !found.problem().hint.is_empty() || !found.problem().limit.is_empty() {
         return found;
@@ -235,22 +235,22 @@ fn ours(status: &Status) -> Error {
     match status.code() {
         tonic::Code::OutOfRange if text.contains("message length too large") => Error::new(Code::TooLarge, text),
         tonic::Code::Internal if text.contains("decode") => Error::new(Code::InvalidArgument, text)
-            .hint("the message does not decode: compare the contract that the client was built from"),
+            .hint("cannot decode the message: check the version of the contract that the client was built from"),
         tonic::Code::Internal if text.contains("Missing request message") => no_message(),
         tonic::Code::Unimplemented if text.is_empty() => unimplemented(),
         _ => found,
     }
 }
 
-/// A request without what is asked for, or with more than one message.
+/// Returns the error for a request with no message, or with more than one.
 pub(crate) fn no_message() -> Error {
-    Error::new(Code::InvalidArgument, "the request is not one message")
+    Error::new(Code::InvalidArgument, "the request must contain exactly one message")
 }
 
-/// No such RPC.
+/// Returns the error for an unknown RPC.
 pub(crate) fn unimplemented() -> Error {
     Error::new(Code::Unimplemented, "there is no such RPC here")
-        .hint("server reflection lists what there is; a newer client may know more than this node")
+        .hint("server reflection lists all RPCs; the client may be newer than this node")
 }
 
 #[cfg(test)]
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_library_says_becomes_ours() {
+    fn tonic_errors_are_converted_to_api_errors() {
         for (status, code) in [
             (
                 Status::out_of_range("Error, decoded message length too large: found 9"),

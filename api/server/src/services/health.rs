@@ -1,5 +1,5 @@
-//! `grpc.health.v1`: serving means that there is a leader and this node has a state to show. Anonymous, and says no
-//! more than that.
+//! `grpc.health.v1`. Serving means that there is a leader and this node has a state to serve. It needs no credential
+//! and reveals nothing else.
 
 use std::{pin::Pin, sync::Arc, time::Duration};
 
@@ -24,7 +24,7 @@ fn serving(core: &Core) -> ServingStatus {
     }
 }
 
-/// Every service of the node is served or none, so its name only has to be right.
+/// Returns true if the service exists. All services share one health status.
 fn known(service: &str) -> bool {
     service.is_empty() || crate::services::grpc::served().contains(&service)
 }

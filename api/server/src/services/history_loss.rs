@@ -1,4 +1,4 @@
-//! The history and audit that a change lets go of.
+//! Computes the history and audit records that a change deletes.
 
 use proto::v1;
 use raft::View;
@@ -9,15 +9,15 @@ use crate::{Error, call::Call, read::history::ReadCancellation, wire::convert};
 
 /// The history that is kept after a change.
 pub(crate) enum RetainedHistory {
-    /// The history that these settings ask to keep.
+    /// The history that these settings retain.
     By(Box<Settings>),
     /// Everything from this revision on.
     From(Revision),
 }
 
 impl Api {
-    /// The revisions that were kept in `before` and are not kept after a change; none if all of them stay. The change may have
-    /// been made already, so nothing here may fail: what cannot be read is not told.
+    /// Returns the revisions that `before` retains and the change deletes, if any. The change may already be committed,
+    /// so this must not fail: a read error returns `None`.
     pub(super) async fn history_loss(
         &self,
         call: &Call,
@@ -32,13 +32,13 @@ impl Api {
 
 fn loss(view: &View, after: &RetainedHistory) -> Result<Option<v1::HistoryLoss>, Error> {
     let mesh = &view.state().mesh;
-    // History that the settings in force let go of is not lost by this change.
+    // History that the current settings already release is not lost by this change.
     let kept = |settings: &Settings| -> Result<Revision, Error> {
         let oldest = oldest_kept(mesh, settings, |since_ms| view.first_since(since_ms))?;
         Ok(oldest.max(mesh.floor()).max(Revision(1)))
     };
     let (first, next) = match after {
-        // Below level 2 nothing compacts by itself.
+        // Below level 2 there is no automatic compaction.
         RetainedHistory::By(_) if mesh.feature_level() < 2 => return Ok(None),
         RetainedHistory::By(settings) => (kept(mesh.settings())?, kept(settings)?),
         RetainedHistory::From(oldest) => (mesh.floor().max(Revision(1)), *oldest),

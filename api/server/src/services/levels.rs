@@ -1,4 +1,4 @@
-//! History and its floor; feature levels.
+//! History compaction and feature levels.
 
 use proto::v1;
 use raft::View;
@@ -42,13 +42,13 @@ impl Api {
         Ok(answer)
     }
 
-    /// The command for a request: which revision it comes to, and when that was.
+    /// Builds the compaction command, with the target revision and its mesh time.
     async fn compaction(&self, call: &Call, request: &v1::CompactHistoryRequest) -> Result<Command, Error> {
         let mesh = self.core.mesh().clone();
         let asked = match (request.revision, request.keep_ms) {
             (0, 0) | (1.., 1..) => {
-                let why = "name one of the oldest revision that has to be kept and the time for which history has to be \
-                           kept (`keepMs`)";
+                let why = "set exactly one of `revision` (the oldest revision to keep) and `keepMs` (how long \
+                           history is kept)";
                 return Err(Error::invalid("revision", why));
             }
             (revision, keep_ms) => (Revision(revision), keep_ms),
@@ -57,7 +57,8 @@ impl Api {
         let read = move |_: &ReadCancellation| {
             let (to, keep_ms) = asked;
             if keep_ms == 0 {
-                // 0 where its history is gone, which needs no looking after; apply refuses what is yet to come.
+                // The time is 0 if the revision is already compacted, which needs no check. Apply rejects a future
+                // revision.
                 let unit = view.unit(to)?;
                 return Ok((to, unit.map_or(0, |unit| unit.unit.stamp.mesh_time_ms)));
             }
@@ -114,7 +115,7 @@ impl Api {
             .unwrap_or_default()
     }
 
-    /// What each member can follow, and what is in the way of raising the level.
+    /// Returns each member's supported level, and the reasons why the level cannot be raised.
     fn levels(&self, view: &View) -> (Vec<v1::upgrade::NodeLevel>, Vec<String>) {
         let (state, current) = (view.state(), view.state().mesh.feature_level());
         let mut blockers = Vec::new();
@@ -122,7 +123,7 @@ impl Api {
         let levels = members.iter().map(|member| {
             let facts = state.cluster.node(member.node);
             if facts.is_none() {
-                blockers.push(format!("node {} has not told yet what it runs", member.node));
+                blockers.push(format!("node {} has not reported its version yet", member.node));
             }
             v1::upgrade::NodeLevel {
                 node: member.node.0,
@@ -168,8 +169,8 @@ impl Api {
             .await
     }
 
-    /// Checks that every member can follow a request that waits for approval, if it raises the level. A node may have been taken
-    /// back to the older program since it was asked for.
+    /// If a pending request raises the feature level, checks that every member still supports it. A node may have been
+    /// downgraded since the request.
     pub(super) async fn check_staged_level(&self, call: &Call, approval: &ApprovalId) -> Result<(), Error> {
         let view = self.core.handle.view();
         let staged = view.state().mesh.approval(approval);
@@ -180,14 +181,15 @@ impl Api {
         self.target_level(call, finalize.to).await.map(drop)
     }
 
-    /// The level to raise to, once every member is seen to follow it.
+    /// Returns the target level, after checking that every member supports it.
     async fn target_level(&self, call: &Call, asked: u32) -> Result<u32, Error> {
         let view = self.core.read_active(call.deadline).await?;
         let current = view.state().mesh.feature_level();
         let (levels, blockers) = self.levels(&view);
         let possible = self.possible_level(&view, &levels);
         let highest = levels.iter().map(|node| node.feature_level).max().unwrap_or_default();
-        // Asked for no level in particular, whoever upgrades means the newest program's, not what an old one allows.
+        // The default is the level of the newest release in the cluster, so that an outdated node is reported instead
+        // of lowering it.
         let to = if asked == 0 { highest.max(current) } else { asked };
         if to <= current || to <= possible {
             return Ok(to);
@@ -201,10 +203,10 @@ impl Api {
         }
         // Only the leader knows the other clusters' levels.
         if self.core.has_topology() {
-            self.leading()?;
+            self.leader_status()?;
         }
         let measure = (format!("feature level {possible}"), format!("feature level {to}"));
         Err(Error::rule("upgrade_incomplete", blockers.join("; "), measure)
-            .hint("run the newer program on every node first; `mesh upgrade status` shows which is left"))
+            .hint("run the newer program on every node first; `mesh upgrade status` shows the remaining nodes"))
     }
 }

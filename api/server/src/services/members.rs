@@ -1,4 +1,4 @@
-//! Who is a member, who votes, and who leads.
+//! Membership changes, invitations and leadership transfer.
 
 use proto::v1;
 use raft::{Endpoint, Error as RaftError, MemberChange, Status, status::Member};
@@ -19,13 +19,13 @@ use crate::{
     },
 };
 
-/// How long an invitation lasts where nothing is said.
+/// Default lifetime of an invitation.
 const TTL_MS_DEFAULT: u64 = 3_600_000;
-/// The shortest invitation.
+/// Minimum lifetime of an invitation.
 const TTL_MS_MIN: u64 = 1_000;
-/// The longest invitation: 7 days.
+/// Maximum lifetime of an invitation: 7 days.
 const TTL_MS_MAX: u64 = 604_800_000;
-/// The longest address that is taken, a name and a port.
+/// Maximum length of a `host:port` address.
 const ADDRESS_BYTES_MAX: usize = 261;
 
 impl Api {
@@ -34,28 +34,28 @@ impl Api {
         received: ServiceRequest<v1::AddMemberRequest>,
     ) -> Result<Response<v1::ListMembersResponse>, Error> {
         let (call, message) = (&received.call, &received.message);
-        let node = numbered(message.id)?;
-        let change = asked(&received, NodeAction::Add, node, &message.reason, &message.ticket)?
+        let node = node_id(message.id)?;
+        let change = member_change(&received, NodeAction::Add, node, &message.reason, &message.ticket)?
             .with("api", &message.api)
             .with("raft", &message.raft);
         address("api", &message.api)?;
         address("raft", &message.raft)?;
-        self.leading()?;
+        self.leader_status()?;
         let endpoint = Endpoint {
             api: message.api.clone(),
             raft: message.raft.clone(),
         };
         let handle = &self.core.handle;
         let rules = handle.check_change(MemberChange::Add(node, endpoint.clone()), call.deadline);
-        let way = self
+        let mode = self
             .decide(&received, &change, rules.await.map_err(Error::from))
             .await?;
-        if way.makes() {
-            tracing::info!(actor = %call.principal.subject, why = %change.why(), %node, "a node is added by request");
+        if mode.applies_change() {
+            tracing::info!(actor = %call.principal.subject, why = %change.why(), %node, "adding node on request");
             let added = handle.add_learner(node, endpoint, call.deadline).await;
-            added.map_err(|error| self.refused(&received, &change, error.into()))?;
+            added.map_err(|error| self.audit_rejection(&received, &change, error.into()))?;
         }
-        Ok(way.mark(self.members(&handle.view())))
+        Ok(mode.mark(self.members(&handle.view())))
     }
 
     pub(super) async fn promote(
@@ -63,23 +63,23 @@ impl Api {
         received: ServiceRequest<v1::PromoteMemberRequest>,
     ) -> Result<Response<v1::ListMembersResponse>, Error> {
         let (call, message) = (&received.call, &received.message);
-        let node = numbered(message.id)?;
-        let change = asked(&received, NodeAction::Promote, node, &message.reason, &message.ticket)?;
-        let status = self.leading()?;
-        let way = self
-            .decide(&received, &change, self.may_vote(node, &status, call.deadline).await)
+        let node = node_id(message.id)?;
+        let change = member_change(&received, NodeAction::Promote, node, &message.reason, &message.ticket)?;
+        let status = self.leader_status()?;
+        let mode = self
+            .decide(&received, &change, self.check_promotable(node, &status, call.deadline).await)
             .await?;
         let votes = |member: &Member| member.node == node && member.voter;
-        if way.makes() && !status.members.iter().any(votes) {
-            tracing::info!(actor = %call.principal.subject, why = %change.why(), %node, "a node is made a voter by request");
+        if mode.applies_change() && !status.members.iter().any(votes) {
+            tracing::info!(actor = %call.principal.subject, why = %change.why(), %node, "promoting node to voter on request");
             let promoted = self.core.handle.add_voter(node, call.deadline).await;
-            promoted.map_err(|error| self.refused(&received, &change, error.into()))?;
+            promoted.map_err(|error| self.audit_rejection(&received, &change, error.into()))?;
         }
-        Ok(way.mark(self.members(&self.core.handle.view())))
+        Ok(mode.mark(self.members(&self.core.handle.view())))
     }
 
-    /// Whether a node may become a voter, or is one.
-    async fn may_vote(&self, node: NodeId, status: &Status, deadline: Instant) -> Result<(), Error> {
+    /// Checks that a node may become a voter, or already is one.
+    async fn check_promotable(&self, node: NodeId, status: &Status, deadline: Instant) -> Result<(), Error> {
         let Some(member) = status.members.iter().find(|member| member.node == node) else {
             return Err(Error::not_found("member", &node.to_string()));
         };
@@ -87,7 +87,7 @@ impl Api {
             return Ok(());
         }
         let limit = self.core.handle.view().state().mesh.settings().learner_lag_max;
-        caught_up(member, limit)?;
+        check_caught_up(member, limit)?;
         let handle = &self.core.handle;
         Ok(handle.check_change(MemberChange::Promote(node), deadline).await?)
     }
@@ -97,22 +97,22 @@ impl Api {
         received: ServiceRequest<v1::RemoveMemberRequest>,
     ) -> Result<Response<v1::ListMembersResponse>, Error> {
         let (call, message) = (&received.call, &received.message);
-        let (node, force) = (numbered(message.id)?, message.force);
-        let change = asked(&received, NodeAction::Remove, node, &message.reason, &message.ticket)?.with("force", force);
+        let (node, force) = (node_id(message.id)?, message.force);
+        let change = member_change(&received, NodeAction::Remove, node, &message.reason, &message.ticket)?.with("force", force);
         let handle = &self.core.handle;
         let rules = handle.check_change(MemberChange::Remove { node, force }, call.deadline);
         let rules = rules.await.map_err(Error::from);
         let remove = || handle.remove_node(node, call.principal.subject.clone(), change.why(), force, call.deadline);
-        // The leader hands leadership over first; the one after it removes the node, and notes it.
+        // The leader transfers leadership first. Its successor removes the node and audits the removal.
         if node == handle.node() && rules.is_ok() && !change.dry_run() {
             remove().await?;
         }
-        let way = self.decide(&received, &change, rules).await?;
-        if way.makes() {
+        let mode = self.decide(&received, &change, rules).await?;
+        if mode.applies_change() {
             let removed = remove().await;
-            removed.map_err(|error| self.refused(&received, &change, error.into()))?;
+            removed.map_err(|error| self.audit_rejection(&received, &change, error.into()))?;
         }
-        Ok(way.mark(self.members(&handle.view())))
+        Ok(mode.mark(self.members(&handle.view())))
     }
 
     pub(super) async fn transfer(
@@ -126,15 +126,15 @@ impl Api {
         let change = Change::of(&received, NodeAction::TransferLeadership, subject, words)?;
         let handle = &self.core.handle;
         let rules = handle.check_change(MemberChange::Transfer(to), call.deadline).await;
-        let way = self.decide(&received, &change, rules.map_err(Error::from)).await?;
-        // Whoever leads after the first attempt is as good as any other.
-        let done = way == ChangeMode::Again && to.is_none();
-        if way.makes() && !done {
-            tracing::info!(actor = %call.principal.subject, why = %change.why(), ?to, "leadership is handed over by request");
+        let mode = self.decide(&received, &change, rules.map_err(Error::from)).await?;
+        // If no target was named, a retry accepts whichever node leads after the first attempt.
+        let done = mode == ChangeMode::Again && to.is_none();
+        if mode.applies_change() && !done {
+            tracing::info!(actor = %call.principal.subject, why = %change.why(), ?to, "transferring leadership on request");
             let handed = handle.transfer_leadership(to, call.deadline).await;
-            handed.map_err(|error| self.refused(&received, &change, error.into()))?;
+            handed.map_err(|error| self.audit_rejection(&received, &change, error.into()))?;
         }
-        Ok(way.mark(self.status()))
+        Ok(mode.mark(self.status()))
     }
 
     pub(super) async fn invite(
@@ -151,31 +151,31 @@ impl Api {
                 return Err(Error::invalid("ttlMs", why));
             }
         };
-        let status = self.leading()?;
+        let status = self.leader_status()?;
         let invitee = self.invitee(message.id, &status);
         let node = invitee.as_ref().map_or(NodeId(message.id), |node| *node);
         let change =
-            asked(&received, NodeAction::Invite, node, &message.reason, &message.ticket)?.with("ttlMs", ttl_ms);
-        let way = self.decide(&received, &change, invitee.map(drop)).await?;
+            member_change(&received, NodeAction::Invite, node, &message.reason, &message.ticket)?.with("ttlMs", ttl_ms);
+        let mode = self.decide(&received, &change, invitee.map(drop)).await?;
         let expires_ms = self.core.clock.wall_ms().saturating_add(ttl_ms);
-        let token = match way.makes() {
+        let token = match mode.applies_change() {
             true => {
-                self.invited(&received, &change, node, ttl_ms, &status, expires_ms)
+                self.create_invitation(&received, &change, node, ttl_ms, &status, expires_ms)
                     .await?
             }
             false => String::new(),
         };
-        tracing::info!(actor = %call.principal.subject, %node, ttl_ms, dry_run = !way.makes(), "a node is invited");
+        tracing::info!(actor = %call.principal.subject, %node, ttl_ms, dry_run = !mode.applies_change(), "node invited");
         let answer = v1::Invitation {
             node: node.0,
             expires_at: Some(convert::time(expires_ms)),
             token,
         };
-        Ok(way.mark(self.at(self.core.handle.view().position().revision, answer)))
+        Ok(mode.mark(self.at(self.core.handle.view().position().revision, answer)))
     }
 
-    /// Invites a node, and answers the token that it needs.
-    async fn invited(
+    /// Records an invitation, and returns its join token.
+    async fn create_invitation(
         &self,
         received: &ServiceRequest<v1::InviteMemberRequest>,
         change: &Change,
@@ -186,7 +186,7 @@ impl Api {
     ) -> Result<String, Error> {
         let call = &received.call;
         let mut secret = [0; SECRET_BYTES];
-        aws_lc_rs::rand::fill(&mut secret).map_err(|_| Error::internal("the operating system gives no randomness"))?;
+        aws_lc_rs::rand::fill(&mut secret).map_err(|_| Error::internal("cannot generate random bytes"))?;
         let command = cluster::Command::InviteNode {
             stamp: Stamp::default(),
             node,
@@ -197,7 +197,7 @@ impl Api {
         };
         let committed = self.core.handle.propose_cluster(command, call.deadline).await?;
         if let Answer::Cluster(cluster::Outcome::NodeRemoved) = committed.answer {
-            return Err(self.refused(received, change, removed_for_good(node)));
+            return Err(self.audit_rejection(received, change, removed_for_good(node)));
         }
         let token = self.token(node, status, &secret, expires_ms);
         token.encode().map_err(|error| Error::internal(error.to_string()))
@@ -219,12 +219,12 @@ impl Api {
         }
     }
 
-    /// The node to invite: the one that is asked for, or the lowest id that nobody has, had or was promised.
-    fn invitee(&self, asked: u64, status: &Status) -> Result<NodeId, Error> {
+    /// Returns the node to invite: the requested one, or the lowest id that was never used or invited.
+    fn invitee(&self, requested: u64, status: &Status) -> Result<NodeId, Error> {
         let view = self.core.handle.view();
         let cluster = &view.state().cluster;
         let is_member = |node: NodeId| status.members.iter().any(|member| member.node == node);
-        if asked == 0 {
+        if requested == 0 {
             let invited = |node: NodeId| cluster.invitations().any(|(invited, _)| invited == node);
             let free = |node: &NodeId| {
                 !is_member(*node) && !cluster.is_removed(*node) && cluster.node(*node).is_none() && !invited(*node)
@@ -232,7 +232,7 @@ impl Api {
             let found = (1..=NODE_IDS).map(NodeId).find(free);
             return found.ok_or_else(|| Error::invalid("id", "name the node's id: the low ones are all used"));
         }
-        let node = numbered(asked)?;
+        let node = node_id(requested)?;
         if cluster.is_removed(node) {
             return Err(removed_for_good(node));
         }
@@ -246,8 +246,8 @@ impl Api {
         Ok(node)
     }
 
-    /// How the cluster is, by the word of its leader.
-    pub(super) fn leading(&self) -> Result<Status, Error> {
+    /// Returns the Raft status if this node is the leader, and `not_leader` otherwise.
+    pub(super) fn leader_status(&self) -> Result<Status, Error> {
         let status = self.core.handle.status();
         if status.is_leader() {
             return Ok(status);
@@ -256,7 +256,7 @@ impl Api {
     }
 }
 
-fn asked<T: prost::Message>(
+fn member_change<T: prost::Message>(
     received: &ServiceRequest<T>,
     action: NodeAction,
     node: NodeId,
@@ -266,14 +266,14 @@ fn asked<T: prost::Message>(
     Change::of(received, action, format!("member/{node}"), (reason, ticket))
 }
 
-/// How many ids are looked through for a free one: a cluster that replaced a node every day would take 27 years.
+/// Number of ids searched for a free one. A cluster that replaced a node every day would need 27 years to use them.
 const NODE_IDS: u64 = 10_000;
 
-fn numbered(id: u64) -> Result<NodeId, Error> {
+fn node_id(id: u64) -> Result<NodeId, Error> {
     /// The largest id that JSON carries exactly.
     const MAX: u64 = (1 << 53) - 1;
     match id {
-        0 => Err(Error::invalid("id", "node ids are given out from 1")),
+        0 => Err(Error::invalid("id", "node ids start at 1")),
         1..=MAX => Ok(NodeId(id)),
         _ => Err(Error::invalid("id", format!("node ids go up to {MAX}"))),
     }
@@ -293,7 +293,7 @@ fn address(field: &'static str, text: &str) -> Result<(), Error> {
     ))
 }
 
-fn caught_up(member: &Member, limit: u64) -> Result<(), Error> {
+fn check_caught_up(member: &Member, limit: u64) -> Result<(), Error> {
     let lag = match member.lag_entries {
         Some(lag) if lag <= limit => return Ok(()),
         Some(lag) => lag.to_string(),

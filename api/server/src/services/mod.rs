@@ -1,4 +1,4 @@
-//! The services of the contract. Each RPC is here once; REST calls the same code.
+//! The services of the contract. Each RPC is implemented once; REST calls the same code.
 
 mod alarms;
 mod approvals;
@@ -50,29 +50,29 @@ use crate::{
 /// All services of one node.
 pub(crate) struct Api {
     core: Arc<Core>,
-    /// Pages of shards as they were sent.
+    /// Cache of encoded shard pages.
     pages: shards::PageCache,
-    /// Reports of this node that are being put together: each reads the disk.
+    /// Limits concurrent node reports, because each reads the disk.
     reports: Arc<Semaphore>,
-    /// Simulations and reshapings that are being computed: each keeps a processor busy.
+    /// Limits concurrent simulations and reshapings, because each occupies a CPU.
     simulations: Arc<Semaphore>,
-    /// What each principal has of them, those that wait for a place among them.
+    /// Each principal's running and queued simulations.
     simulated_for: Arc<Quota<String>>,
     /// Join attempts per service at this leader.
     joins: Buckets,
 }
 
-/// How many simulations are computed at once.
+/// Maximum number of concurrent simulations.
 const SIMULATIONS_AT_ONCE: usize = 2;
-/// How many simulations of one principal may be computed or wait: whoever asks for many gets no more than a turn beside others.
+/// Maximum number of running and queued simulations per principal, so that one principal cannot starve the others.
 const SIMULATIONS_EACH: usize = 2;
 
-/// A length of time in ms, rounded up; its range is the state machine's to judge.
+/// Converts a duration to ms, rounded up. The state machine checks its range.
 fn length_ms(field: &str, given: Option<prost_types::Duration>) -> Result<Option<u64>, Error> {
     let Some(given) = given else {
         return Ok(None);
     };
-    let time = convert::checked_duration(given).ok_or_else(|| Error::invalid(field, "not a length of time"))?;
+    let time = convert::checked_duration(given).ok_or_else(|| Error::invalid(field, "not a valid duration"))?;
     let ms = time.as_nanos().div_ceil(1_000_000);
     Ok(Some(u64::try_from(ms).unwrap_or(u64::MAX)))
 }
@@ -81,7 +81,7 @@ fn cluster_id(text: &str) -> Result<statemachine::ClusterId, Error> {
     statemachine::ClusterId::new(text).map_err(|error| Error::invalid("id", error.to_string()))
 }
 
-/// A request that has been taken apart.
+/// A request's context, headers and message.
 struct ServiceRequest<T> {
     call: Arc<Call>,
     headers: HeaderMap,
@@ -100,7 +100,7 @@ impl Api {
         }
     }
 
-    /// Answers a request, giving its refusals their form.
+    /// Runs a handler, and converts its error to a gRPC status.
     async fn answer<T, A, F: Future<Output = Result<Response<A>, Error>>>(
         &self,
         request: Request<T>,
@@ -144,13 +144,13 @@ impl Api {
             .map_err(|error| refusal(error.of_change(keyed)))
     }
 
-    /// The state as fresh as the request asks for.
+    /// Reads the state with the requested consistency.
     async fn view<T>(&self, received: &ServiceRequest<T>) -> Result<View, Error> {
-        self.viewed(&received.headers, &received.call).await
+        self.read_view(&received.headers, &received.call).await
     }
 
-    /// The same of a request that was taken apart.
-    async fn viewed(&self, headers: &HeaderMap, call: &Call) -> Result<View, Error> {
+    /// Reads the state like [`Self::view`], given the parts of a request.
+    async fn read_view(&self, headers: &HeaderMap, call: &Call) -> Result<View, Error> {
         let consistency = headers::consistency(headers)?;
         match routing::is_cluster_local(call.method) {
             true => Ok(self.core.handle.read(consistency, call.deadline).await?),
@@ -168,20 +168,20 @@ impl Api {
         Ok(view.state().mesh.feature_level())
     }
 
-    /// An answer with the revision that it shows.
+    /// Builds a response with the revision that it shows.
     fn at<A>(&self, revision: statemachine::Revision, message: A) -> Response<A> {
         let metadata = MetadataMap::from_headers(self.core.position_headers(revision));
         Response::from_parts(metadata, message, Extensions::new())
     }
 
-    /// The same for a page of a list, with an ETag that stands for the revision, the question and the place in the list.
+    /// Builds the response for a page of a list, with its revision and ETag.
     fn page<A>(&self, page: &Page, message: A) -> Response<A> {
         let mut metadata = self.core.position_headers(page.revision());
         headers::put_page_etag(&mut metadata, &page.etag());
         Response::from_parts(MetadataMap::from_headers(metadata), message, Extensions::new())
     }
 
-    /// The same for one record, with its ETag.
+    /// Builds the response for one record, with its revision and ETag.
     fn record<A>(&self, revision: statemachine::Revision, etag: statemachine::Etag, message: A) -> Response<A> {
         let mut metadata = self.core.position_headers(revision);
         headers::put_etag(&mut metadata, etag);

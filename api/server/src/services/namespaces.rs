@@ -16,7 +16,7 @@ use super::{
     length_ms,
     rebalance::REBALANCER_LEVEL,
     settings::choice_index,
-    shards::{check_ceiling, late},
+    shards::{check_ceiling, deadline_error},
 };
 use crate::{
     Error,
@@ -29,7 +29,7 @@ pub(super) fn namespace_id(field: &str, text: &str) -> Result<NamespaceId, Error
     NamespaceId::new(text).map_err(|error| Error::invalid(field, error.to_string()))
 }
 
-/// The strategy that is named; none where none is.
+/// Converts a strategy. Returns `None` if it is unspecified.
 pub(super) fn strategy(strategy: i32) -> Result<Option<StrategyKind>, Error> {
     let strategy = v1::namespace::Strategy::try_from(strategy)
         .map_err(|_| Error::invalid("strategy", "there is no such strategy"))?;
@@ -49,12 +49,12 @@ fn ownership(given: i32) -> Result<Ownership, Error> {
     }
 }
 
-/// A policy, with what is usual in the place of what is absent. Ranges are the state machine's to judge.
+/// Converts a policy, with defaults for absent fields. The state machine checks the ranges.
 fn policy(given: Option<&v1::namespace::Policy>) -> Result<NamespacePolicy, Error> {
     let usual = NamespacePolicy::default();
     let Some(given) = given else { return Ok(usual) };
     let hand_off = v1::namespace::HandOff::try_from(given.hand_off)
-        .map_err(|_| Error::invalid("policy.handOff", "there is no such way"))?;
+        .map_err(|_| Error::invalid("policy.handOff", "there is no such hand-off mode"))?;
     Ok(NamespacePolicy {
         hand_off: match hand_off {
             v1::namespace::HandOff::Unspecified => usual.hand_off,
@@ -244,7 +244,7 @@ impl Api {
         Ok(self.page(&page, answer))
     }
 
-    /// Whether a reshaping is planned here: a dry run is, anywhere; what is to be done, where it can be proposed.
+    /// Checks that this node may plan the reshaping. Any node plans a dry run; only the leader plans a real one.
     fn plans(&self, headers: &http::HeaderMap, message: &v1::ReshapeNamespaceRequest) -> Result<(), Error> {
         match headers::dry_run(headers, message.dry_run)? || self.core.leads() {
             true => Ok(()),
@@ -252,7 +252,7 @@ impl Api {
         }
     }
 
-    /// A reshaping as it is asked for, planned on the mesh as it is now: apply holds it against the mesh as it is then.
+    /// Plans a reshaping on the current state. Apply validates the plan against the state at commit time.
     async fn reshaping(&self, call: &Call, message: &v1::ReshapeNamespaceRequest) -> Result<ReshapeNamespace, Error> {
         let id = namespace_id("id", &message.id)?;
         let strategy = strategy(message.strategy)?;
@@ -269,9 +269,9 @@ impl Api {
             replicas: message.replicas.unwrap_or(before.spec.replicas),
             policy: before.spec.policy,
         };
-        // Before anything is laid out by it.
+        // Validated before placement uses it.
         spec.check(view.state().mesh.feature_level())?;
-        // How many shards there are cannot change; apply says so.
+        // The number of shards cannot change. Apply rejects a request that tries.
         let laid_out = NamespaceSpec {
             shards: before.spec.shards,
             ..spec.clone()
@@ -281,9 +281,9 @@ impl Api {
             reshape::target(&view.state().mesh, &before, &laid_out, &loads, &|| {
                 !cancellation.is_over()
             })
-            .ok_or_else(late)
+            .ok_or_else(deadline_error)
         };
-        let target = self.worked_out(call, planned).await?;
+        let target = self.run_computation(call, planned).await?;
         Ok(ReshapeNamespace {
             id,
             spec,
@@ -293,7 +293,7 @@ impl Api {
     }
 }
 
-/// A namespace that is asked about.
+/// Returns a namespace, or `not_found`.
 pub(super) fn existing<'a>(
     mesh: &'a statemachine::MeshState,
     id: &NamespaceId,

@@ -1,4 +1,4 @@
-//! `NodeService`: one node by itself. Answered by whichever node is asked, leader or not, with or without a quorum.
+//! `NodeService`: node-local diagnostics. Any node serves it, with or without a quorum.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -21,17 +21,17 @@ use crate::{
     wire::{convert, headers},
 };
 
-/// Reports that one node puts together at once; further callers wait their turn, each until its deadline.
+/// Maximum number of concurrent reports per node. Further callers wait until their deadline.
 pub(super) const REPORTS_AT_ONCE: usize = 2;
 
-/// For how long another filter is in force where the caller does not say.
+/// Default duration of a log filter change.
 const LOG_LEVEL_FOR: Duration = Duration::from_secs(10 * 60);
-/// The shortest and the longest time for which one may be asked.
+/// Allowed range for the duration of a log filter change.
 const LOG_LEVEL_FOR_MS: std::ops::RangeInclusive<u64> = 1_000..=86_400_000;
-/// Size of a filter, as in the configuration.
+/// Maximum size of a filter, as in the configuration.
 const FILTER_BYTES_MAX: usize = 1_024;
 
-/// Size of the sections that are made here.
+/// Size limits of the sections that this module builds.
 const METRICS_BYTES_MAX: usize = 512 << 10;
 const RAFT_BYTES_MAX: usize = 128 << 10;
 
@@ -59,7 +59,7 @@ impl NodeService for Api {
             let subject = format!("node/{}", self.core.handle.node());
             let change = Change::of(&received, NodeAction::LogLevel, subject, ("", ""))?;
             let level = self.change_log_level(&received)?;
-            self.tell(&received, &change).await?;
+            self.audit_best_effort(&received, &change).await?;
             Ok(Response::new(level))
         })
         .await
@@ -69,7 +69,7 @@ impl NodeService for Api {
 impl Api {
     fn inspect(&self) -> Result<Arc<dyn Inspect>, Error> {
         let inspect = self.core.facts.inspect();
-        inspect.ok_or_else(|| Error::new(Code::Unimplemented, "this node has nothing to look into"))
+        inspect.ok_or_else(|| Error::new(Code::Unimplemented, "this node provides no diagnostics"))
     }
 
     async fn sections(&self, deadline: tokio::time::Instant) -> Result<Vec<Section>, Error> {
@@ -78,7 +78,7 @@ impl Api {
         let Ok(Ok(place)) = place else {
             return Err(Error::new(
                 Code::ResourceExhausted,
-                "other reports of this node are being put together",
+                "this node is busy with other reports",
             )
             .hint("try again in a moment"));
         };
@@ -86,7 +86,7 @@ impl Api {
             Section::head("raft.json", format!("{:#}\n", self.raft()), RAFT_BYTES_MAX),
             Section::head("metrics.txt", self.metrics()?, METRICS_BYTES_MAX),
         ];
-        // The place is held until the work is done, also where nobody waits for it any more.
+        // The permit is held until the work is done, even if the caller has stopped waiting.
         let own = tokio::task::spawn_blocking(move || {
             let own = inspect.sections();
             drop(place);
@@ -94,11 +94,11 @@ impl Api {
         });
         match tokio::time::timeout_at(deadline, own).await {
             Ok(Ok(own)) => sections.extend(own),
-            Ok(Err(_)) => return Err(Error::internal("the report could not be put together")),
+            Ok(Err(_)) => return Err(Error::internal("cannot build the report")),
             Err(_) => {
                 return Err(
                     Error::new(Code::DeadlineExceeded, "the node did not read its own files in time")
-                        .hint("its disk is slow or stuck: look at the kernel's log of that machine"),
+                        .hint("its disk is slow or stuck: check that machine's kernel log"),
                 );
             }
         }
@@ -107,10 +107,10 @@ impl Api {
 
     fn metrics(&self) -> Result<String, Error> {
         let text = metrics::render(&self.core.registry.lock());
-        text.map_err(|_| Error::internal("the metrics could not be written"))
+        text.map_err(|_| Error::internal("cannot encode the metrics"))
     }
 
-    /// Consensus as this node sees it.
+    /// Returns this node's view of Raft.
     fn raft(&self) -> Value {
         let status = self.core.handle.status();
         let view = self.core.handle.view();
@@ -164,7 +164,7 @@ impl Api {
         };
         let change = (!message.filter.is_empty()).then_some((message.filter.as_str(), within));
         let level = inspect.log_level(change).map_err(|why| Error::invalid("filter", why))?;
-        // Under a name of its own, which no filter leaves out.
+        // Uses a dedicated target, which no filter suppresses.
         tracing::info!(
             target: "meshkit::audit",
             request_id = %call.request_id,

@@ -11,12 +11,12 @@ use tonic::{Request, Response, Status};
 use super::{Api, ServiceRequest};
 use crate::{
     Error,
-    read::{cursor::Filter, filter, operation_hub::LOOK_AGAIN, paging::Page},
+    read::{cursor::Filter, filter, operation_hub::RECHECK_INTERVAL, paging::Page},
     wire::{convert, headers},
 };
 
-/// How long before its caller's deadline a long poll answers.
-const ANSWER_BEFORE: Duration = Duration::from_millis(200);
+/// A long poll returns this long before the caller's deadline.
+const RESPOND_BEFORE: Duration = Duration::from_millis(200);
 
 fn operation_id(text: &str) -> Result<OperationId, Error> {
     OperationId::new(text).map_err(|error| Error::invalid("id", error.to_string()))
@@ -64,7 +64,7 @@ impl Api {
         let waiter = self.core.operations.wait(&id);
         let mut view = self.view(&received).await?;
         loop {
-            // Made before the state is looked at, so that no change falls in between.
+            // Enabled before the state is read, so that no change is missed.
             let changed = waiter.notified();
             tokio::pin!(changed);
             changed.as_mut().enable();
@@ -83,7 +83,7 @@ impl Api {
             }
             tokio::select! {
                 () = changed => {}
-                () = tokio::time::sleep_until(until.min(now + LOOK_AGAIN)) => {}
+                () = tokio::time::sleep_until(until.min(now + RECHECK_INTERVAL)) => {}
                 () = self.core.stop.cancelled() => {}
             }
             view = self.core.handle.view();
@@ -91,7 +91,7 @@ impl Api {
         }
     }
 
-    /// When a long poll answers in any case.
+    /// Returns the time at which a long poll returns without a change.
     fn poll_until(&self, received: &ServiceRequest<v1::GetOperationRequest>) -> Result<Instant, Error> {
         let deadlines = &self.core.config.deadlines;
         let most = Duration::from_millis(deadlines.long_poll_max_ms);
@@ -104,7 +104,7 @@ impl Api {
             return Err(Error::invalid("timeout", format!("at most {} s", most.as_secs())));
         }
         let deadline = received.call.deadline;
-        Ok((Instant::now() + wait).min(deadline.checked_sub(ANSWER_BEFORE).unwrap_or(deadline)))
+        Ok((Instant::now() + wait).min(deadline.checked_sub(RESPOND_BEFORE).unwrap_or(deadline)))
     }
 
     fn operation(&self, view: &View, id: &OperationId) -> Result<Response<v1::Operation>, Error> {

@@ -16,7 +16,7 @@ use crate::{
     wire::convert,
 };
 
-/// What was named, as far as it goes into the audit trail without having been looked at.
+/// Truncates and escapes unvalidated text for the audit trail.
 fn shown(text: &str) -> String {
     text.chars().take(80).flat_map(char::escape_default).collect()
 }

@@ -22,7 +22,7 @@ use crate::{
     wire::{convert, headers},
 };
 
-/// The largest figure of a peer: what JSON carries as a number.
+/// Maximum value that a peer may report: the largest integer that JSON holds exactly.
 const FIGURE_MAX: u64 = (1 << 53) - 1;
 
 #[tonic::async_trait]
@@ -31,7 +31,7 @@ impl PresenceService for Api {
         &self,
         request: Request<v1::HeartbeatRequest>,
     ) -> Result<Response<v1::HeartbeatResponse>, Status> {
-        self.answer(request, |received| self.peer_is_there(received)).await
+        self.answer(request, |received| self.handle_heartbeat(received)).await
     }
 
     async fn list_presence(
@@ -50,13 +50,13 @@ impl PresenceService for Api {
 }
 
 impl Api {
-    async fn peer_is_there(
+    async fn handle_heartbeat(
         &self,
         received: ServiceRequest<v1::HeartbeatRequest>,
     ) -> Result<Response<v1::HeartbeatResponse>, Error> {
         headers::no_dry_run(&received.headers)?;
         let handle = &self.core.handle;
-        // Before everything else: the lease counts from before this, and leadership has to be confirmed after it.
+        // Taken first: the lease starts before this time, and leadership must be confirmed after it.
         let received_ms = handle.mesh_time_ms()?;
         let id = self.core.calling_peer(&received.call, &received.message.id)?;
         let mut report = report(received.message)?;
@@ -66,13 +66,13 @@ impl Api {
         self.core.check_holds_name(&received.call, mesh)?;
         let peer = mesh.peer(&id).ok_or_else(|| {
             Error::not_found("peer", id.as_str())
-                .hint("whoever operates the mesh registers it first: `mesh peers register`; then it is heard")
+                .hint("an operator must register the peer first: `mesh peers register`")
         })?;
         let hottest_not_owned = hottest::remove_not_owned(&mut report.hottest, mesh, &id);
         let handing_over = report.condition == Condition::HandingOver;
         let beat = self.core.presence.beat(&id, Known::of(peer), received_ms, report);
         let Some(Beat { lease_ms, next_ms }) = beat else {
-            return Err(raft::Error::unavailable("this node has only begun to lead, and does not listen yet").into());
+            return Err(raft::Error::unavailable("this node has just become the leader and does not accept heartbeats yet").into());
         };
         let lease = if lease_ms > 0 { "renewed" } else { "none" };
         let labels = HeartbeatLabels { lease };
@@ -151,7 +151,7 @@ fn cluster_ids(field: &str, given: &[String]) -> Result<Vec<ClusterId>, Error> {
     ids.collect()
 }
 
-/// What a peer says of itself, within its bounds.
+/// Validates a heartbeat and converts it to a report.
 fn report(message: v1::HeartbeatRequest) -> Result<Report, Error> {
     let v1::HeartbeatRequest {
         id: _,
@@ -254,11 +254,11 @@ fn presence(mesh: &MeshState, peer: &Peer, heard: Option<&Heard>, heard_wall_ms:
     }
 }
 
-/// Why nobody is declared dead, in one line.
+/// Describes in one line why peers are not declared dead.
 pub(super) fn held_back(silence: MassSilence) -> String {
     let MassSilence { silent, of } = silence;
     format!(
         "{silent} of {of} peers are silent at once, more than `presence.silent_percent` allows: it may be the network, so \
-         nobody is declared dead but those that are drained"
+         only draining or drained peers are declared dead"
     )
 }

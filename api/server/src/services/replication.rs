@@ -162,7 +162,7 @@ impl Api {
             return Err(Error::invalid("dryRun", "delivering a hand-over has no dry run"));
         }
         context.check_confirmation(id.as_str(), false)?;
-        self.leading()?;
+        self.leader_status()?;
         self.check_conditions(&context, &self.core.handle.view())?;
         let delivered = self.core.replication.deliver(signed, call.deadline).await?;
         delivered.map_err(|rejection| self.refuse_on_cluster(&context, id, rejection))?;

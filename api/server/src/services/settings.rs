@@ -1,4 +1,4 @@
-//! Values of settings as people and programs write them.
+//! Parses the values of settings.
 
 use api_input::duration::ParseError;
 use statemachine::record::{Config, Definition, EXTRA_WEIGHT, SettingUnit, definition, weighted_scorer};
@@ -47,13 +47,13 @@ pub(super) fn check_scorer(name: &str, registered: &[String]) -> Result<(), Erro
     Err(Error::invalid("settings", why).hint("name a registered scorer, or first run nodes that register this one"))
 }
 
-/// A setting's value as a whole number; none for null, which stands for the default.
+/// Parses a setting's value as an integer. Returns `None` for null, which resets it to the default.
 pub(super) fn number(name: &str, value: prost_types::Value) -> Result<Option<u64>, Error> {
     use prost_types::value::Kind as Value;
     let wrong = |why: &str| Err(Error::invalid("settings", format!("`{name}`: {why}")));
     let Some(found) = definition_or_weight(name) else {
         let shown: String = name.chars().take(80).flat_map(char::escape_default).collect();
-        let why = format!("there is no setting `{shown}`; `mesh config list` shows which there are");
+        let why = format!("there is no setting `{shown}`; `mesh config list` shows all settings");
         return Err(Error::invalid("settings", why));
     };
     let choices = found.unit.choices();
@@ -87,7 +87,7 @@ pub(super) fn choice_index(choices: &[&str], text: &str) -> Option<u64> {
     Some(index as u64)
 }
 
-/// JSON's numbers are floating-point ones: whole, and small enough to be exact.
+/// Converts a JSON number, which is floating-point, if it is an integer small enough to be exact.
 fn whole(number: f64) -> Option<u64> {
     const EXACT_MAX: f64 = 9_007_199_254_740_991.0;
     #[expect(
@@ -98,7 +98,7 @@ fn whole(number: f64) -> Option<u64> {
     ((0.0..=EXACT_MAX).contains(&number) && number.fract() == 0.0).then_some(number as u64)
 }
 
-/// A number as people type it: bare, or with its unit.
+/// Parses a number, with or without its unit.
 fn typed(unit: SettingUnit, text: &str) -> Result<u64, String> {
     if let Ok(number) = text.parse() {
         return Ok(number);
@@ -109,7 +109,7 @@ fn typed(unit: SettingUnit, text: &str) -> Result<u64, String> {
             Ok(duration) => u64::try_from(duration.as_millis()).map_err(|_| format!("`{shown}` is too long")),
             Err(ParseError::TooLong(_)) => Err(format!("`{shown}` is too long")),
             Err(ParseError::Empty | ParseError::NoUnit(_) | ParseError::Malformed(_)) => Err(format!(
-                "`{shown}` is no duration: write numbers with ms, s, m, h or d, such as 15m, 1h30m or 7d"
+                "`{shown}` is not a duration: write numbers with ms, s, m, h or d, such as 15m, 1h30m or 7d"
             )),
         },
         SettingUnit::Percent => {
@@ -117,13 +117,13 @@ fn typed(unit: SettingUnit, text: &str) -> Result<u64, String> {
                 .strip_suffix('%')
                 .map(str::trim_end)
                 .and_then(|text| text.parse().ok());
-            number.ok_or_else(|| format!("`{shown}` is no whole number of percent, such as 30"))
+            number.ok_or_else(|| format!("`{shown}` is not a whole number of percent, such as 30"))
         }
         SettingUnit::Permille => permille(text).ok_or_else(|| {
             format!("`{shown}` is not a percentage: write at most one decimal and the sign, such as 0.5%")
         }),
         SettingUnit::Count | SettingUnit::Approvers | SettingUnit::Mode => Err(format!(
-            "`{shown}` is no whole number: write digits alone, such as 8000"
+            "`{shown}` is not a whole number: write only digits, such as 8000"
         )),
     }
 }

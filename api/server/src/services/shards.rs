@@ -7,7 +7,7 @@ mod pages;
 mod simulate;
 
 pub(super) use pages::PageCache;
-pub(super) use simulate::{check_ceiling, late};
+pub(super) use simulate::{check_ceiling, deadline_error};
 
 use http::HeaderMap;
 use proto::v1::{self, shard_service_server::ShardService};
@@ -39,7 +39,8 @@ fn shard_id(namespace: &str, index: u32) -> Result<ShardId, Error> {
     Ok(ShardId { namespace, index })
 }
 
-/// A shard that is not there: of a namespace that is not, beyond its last one, or not made yet.
+/// Returns the error for a missing shard: its namespace does not exist, its number is too high, or it is not created
+/// yet.
 fn missing(mesh: &MeshState, id: &ShardId) -> Error {
     let namespace = match existing(mesh, &id.namespace) {
         Ok(namespace) => namespace,
@@ -55,11 +56,11 @@ fn missing(mesh: &MeshState, id: &ShardId) -> Error {
     Error::not_found("shard", &id).measured(id, limit).hint(hint)
 }
 
-/// A revision that is to be looked at: the newest where 0.
+/// Validates a requested revision. 0 means the newest.
 ///
 /// # Errors
-/// `compacted`. Of one that has not happened: `future` from a node that may be behind, and `invalid_argument` where this is
-/// the newest that there is, since trying again is of no use then.
+/// `compacted` for a revision that is too old. For one that is too new, `future` after a local read, because this node
+/// may be behind. After a linearizable read it is `invalid_argument`, because a retry cannot help.
 fn revision(view: &View, headers: &HeaderMap, field: &str, asked: u64) -> Result<Revision, Error> {
     let head = view.position().revision;
     let revision = if asked == 0 { head } else { Revision(asked) };
@@ -112,7 +113,7 @@ impl ShardService for Api {
             let v1::LocateShardRequest { namespace, key } = &received.message;
             let namespace = namespace_id("namespace", namespace)?;
             if key.is_empty() {
-                return Err(Error::invalid("key", "name a key: no shard is asked for"));
+                return Err(Error::invalid("key", "a key is required"));
             }
             let view = self.view(&received).await?;
             let mesh = &view.state().mesh;
@@ -144,7 +145,7 @@ impl ShardService for Api {
         &self,
         request: Request<v1::SimulateShardsRequest>,
     ) -> Result<Response<v1::SimulateShardsResponse>, Status> {
-        self.answer(request, |received| self.shards_simulated(received)).await
+        self.answer(request, |received| self.handle_simulation(received)).await
     }
 
     async fn move_shard(&self, request: Request<v1::MoveShardRequest>) -> Result<Response<v1::Shard>, Status> {
@@ -156,19 +157,19 @@ impl ShardService for Api {
         self.core
             .mutate(request, command)
             .await
-            .map(|shard| self.renewed(shard))
+            .map(|shard| self.with_routing(shard))
     }
 
     async fn cancel_move(&self, request: Request<v1::CancelMoveRequest>) -> Result<Response<v1::Shard>, Status> {
         let call = Call::of(&request)?;
         let asked = request.get_ref();
-        let ended = self.move_of(&call, &asked.namespace, asked.shard).await;
+        let ended = self.cancel_command(&call, &asked.namespace, asked.shard).await;
         let ended = ended.map_err(|error| error.into_status(&call.request_id))?;
         let command = |_| Ok(ended.into());
         self.core
             .mutate(request, command)
             .await
-            .map(|shard| self.renewed(shard))
+            .map(|shard| self.with_routing(shard))
     }
 
     async fn acknowledge_move(
@@ -180,56 +181,56 @@ impl ShardService for Api {
             // Another process may have taken the name while the body was read.
             self.core
                 .check_holds_name(&call, &self.core.handle.view().state().mesh)?;
-            Ok(acknowledged(&call, &message)?.into())
+            Ok(acknowledgement(&call, &message)?.into())
         };
         self.core
             .mutate(request, command)
             .await
-            .map(|shard| self.renewed(shard))
+            .map(|shard| self.with_routing(shard))
     }
 
     async fn pause_shard(&self, request: Request<v1::PauseShardRequest>) -> Result<Response<v1::Shard>, Status> {
-        let command = |message: v1::PauseShardRequest| held(&message.namespace, message.shard, Hold::Pause);
+        let command = |message: v1::PauseShardRequest| hold_command(&message.namespace, message.shard, Hold::Pause);
         self.core
             .mutate(request, command)
             .await
-            .map(|shard| self.renewed(shard))
+            .map(|shard| self.with_routing(shard))
     }
 
     async fn resume_shard(&self, request: Request<v1::ResumeShardRequest>) -> Result<Response<v1::Shard>, Status> {
-        let command = |message: v1::ResumeShardRequest| held(&message.namespace, message.shard, Hold::Resume);
+        let command = |message: v1::ResumeShardRequest| hold_command(&message.namespace, message.shard, Hold::Resume);
         self.core
             .mutate(request, command)
             .await
-            .map(|shard| self.renewed(shard))
+            .map(|shard| self.with_routing(shard))
     }
 
     async fn disable_shard(&self, request: Request<v1::DisableShardRequest>) -> Result<Response<v1::Shard>, Status> {
-        let command = |message: v1::DisableShardRequest| held(&message.namespace, message.shard, Hold::Disable);
+        let command = |message: v1::DisableShardRequest| hold_command(&message.namespace, message.shard, Hold::Disable);
         self.core
             .mutate(request, command)
             .await
-            .map(|shard| self.renewed(shard))
+            .map(|shard| self.with_routing(shard))
     }
 
     async fn enable_shard(&self, request: Request<v1::EnableShardRequest>) -> Result<Response<v1::Shard>, Status> {
-        let command = |message: v1::EnableShardRequest| held(&message.namespace, message.shard, Hold::Enable);
+        let command = |message: v1::EnableShardRequest| hold_command(&message.namespace, message.shard, Hold::Enable);
         self.core
             .mutate(request, command)
             .await
-            .map(|shard| self.renewed(shard))
+            .map(|shard| self.with_routing(shard))
     }
 }
 
-fn held(namespace: &str, index: u32, hold: Hold) -> Result<statemachine::Command, Error> {
+fn hold_command(namespace: &str, index: u32, hold: Hold) -> Result<statemachine::Command, Error> {
     let id = shard_id(namespace, index)?;
     Ok(HoldShard { id, hold }.into())
 }
 
-/// What a peer says of a move, in its own name.
-fn acknowledged(call: &Call, message: &v1::AcknowledgeMoveRequest) -> Result<EndMoveStep, Error> {
+/// Builds the command for a peer's acknowledgement of a move step.
+fn acknowledgement(call: &Call, message: &v1::AcknowledgeMoveRequest) -> Result<EndMoveStep, Error> {
     let peer = call.principal.peer.clone().ok_or_else(|| {
-        let held = format!("`{}` is no peer", call.principal.subject);
+        let held = format!("`{}` is not a peer", call.principal.subject);
         Error::scope_missing(Scope::Peer, &held)
     })?;
     let step = v1::shard::r#move::Step::try_from(message.step);
@@ -239,7 +240,7 @@ fn acknowledged(call: &Call, message: &v1::AcknowledgeMoveRequest) -> Result<End
         v1::shard::r#move::Step::Unspecified => return Err(Error::invalid("step", "name the step that is done")),
     };
     let token = message.token.as_ref();
-    let token = token.ok_or_else(|| Error::invalid("token", "the token that the shard had when the move began"))?;
+    let token = token.ok_or_else(|| Error::invalid("token", "send the token that the shard had when the move began"))?;
     Ok(EndMoveStep {
         id: shard_id(&message.namespace, message.shard)?,
         begun: Revision(message.begun),
@@ -259,9 +260,9 @@ fn acknowledged(call: &Call, message: &v1::AcknowledgeMoveRequest) -> Result<End
 }
 
 impl Api {
-    /// The end of the move that a shard is on, whichever that is. Where it is on none, one that apply refuses: a retry has to
-    /// get that far to be known as one.
-    async fn move_of(&self, call: &Call, namespace: &str, index: u32) -> Result<EndMoveStep, Error> {
+    /// Builds the command that cancels a shard's current move. If there is no move, it builds one that apply rejects,
+    /// because only apply can recognise a retry.
+    async fn cancel_command(&self, call: &Call, namespace: &str, index: u32) -> Result<EndMoveStep, Error> {
         let id = shard_id(namespace, index)?;
         let view = self.core.read_active(call.deadline).await?;
         let shard = view.state().mesh.shard(&id);
@@ -292,7 +293,7 @@ impl Api {
     }
 
     /// Adds the current mesh epoch and the owner's endpoints to the response to a mutation.
-    fn renewed(&self, mut response: Response<v1::Shard>) -> Response<v1::Shard> {
+    fn with_routing(&self, mut response: Response<v1::Shard>) -> Response<v1::Shard> {
         let view = self.core.handle.view();
         let (mesh, shard) = (&view.state().mesh, response.get_mut());
         convert::add_routing(shard, mesh);
@@ -302,7 +303,7 @@ impl Api {
         response
     }
 
-    /// A shard as it was.
+    /// Returns a shard as of a revision.
     async fn shard_at(&self, call: &Call, view: View, id: ShardId, at: Revision) -> Result<Response<v1::Shard>, Error> {
         let mesh = self.core.mesh().to_string();
         let read = {
@@ -319,16 +320,16 @@ impl Api {
         };
         match &found.0 {
             Some(Record::Shard(shard)) => Ok(self.shard(&view.state().mesh, at, shard, epoch)),
-            _ => Err(gone(&view, &id, at)),
+            _ => Err(missing_at(&view, &id, at)),
         }
     }
 }
 
-/// A shard that was not there at a revision, whatever is there now.
-fn gone(view: &View, id: &ShardId, at: Revision) -> Error {
+/// Returns the error for a shard that did not exist at a revision, even if it does now.
+fn missing_at(view: &View, id: &ShardId, at: Revision) -> Error {
     match view.state().mesh.shard(id) {
         Some(_) => {
-            let hint = format!("`mesh shards history {id}` shows since when it is there");
+            let hint = format!("`mesh shards history {id}` shows when it was created");
             Error::not_found("shard", &id.to_string())
                 .hint(hint)
                 .with(|problem| problem.detail = format!("at revision {at} there was no shard `{id}`"))
@@ -337,8 +338,8 @@ fn gone(view: &View, id: &ShardId, at: Revision) -> Error {
     }
 }
 
-/// The namespaces that a question is about: one, or all.
-fn asked_about(mesh: &MeshState, namespace: Option<&NamespaceId>) -> Vec<NamespaceId> {
+/// Returns the requested namespace, or all of them.
+fn selected_namespaces(mesh: &MeshState, namespace: Option<&NamespaceId>) -> Vec<NamespaceId> {
     match namespace {
         Some(id) => vec![id.clone()],
         None => mesh
@@ -348,11 +349,11 @@ fn asked_about(mesh: &MeshState, namespace: Option<&NamespaceId>) -> Vec<Namespa
     }
 }
 
-/// The changes that fit into one message, and whether these are not all.
+/// Returns the changes that fit into one message, and true if some were dropped.
 fn bounded(changes: Vec<v1::ShardChange>) -> (Vec<v1::ShardChange>, bool) {
     let mut bytes = 0;
     let fits = changes.iter().take_while(|change| {
-        // Key and length of each beside it.
+        // Allows 4 bytes for each item's key and length.
         bytes += prost::Message::encoded_len(*change) + 4;
         bytes <= crate::read::paging::PAGE_BYTES_MAX
     });

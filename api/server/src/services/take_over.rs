@@ -147,7 +147,7 @@ impl Api {
             });
         }
         if !context.is_dry_run() {
-            self.leading()?;
+            self.leader_status()?;
         }
         Ok(self
             .core

@@ -1,4 +1,4 @@
-//! What is counted of the API. Labels are bounded: methods, codes and transports are fixed sets.
+//! API metrics. Label cardinality is bounded, because methods, codes and transports are fixed sets.
 
 use std::{any::Any, sync::Arc, time::Duration};
 
@@ -22,7 +22,7 @@ pub type Shared = Arc<Mutex<Registry>>;
 /// Labels of a request.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct RequestLabels {
-    /// `peers.drain`; `none` where the request reached no method.
+    /// `peers.drain`; `none` if the request reached no method.
     pub action: &'static str,
     /// `grpc` or `rest`.
     pub api: &'static str,
@@ -44,36 +44,36 @@ pub struct DurationLabels {
 /// Labels of a connection that was refused or cut.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct CutLabels {
-    /// `limit`, `address`, `idle`, `stalled`, `error`, `faults` where too many requests were spoilt or broken off before
-    /// they were whole, or `withdrawn` where the authority of the client's certificate was dropped.
+    /// `limit`, `address`, `idle`, `stalled`, `error`, `faults` or `withdrawn`. `faults` means too many malformed or
+    /// aborted request heads. `withdrawn` means that the client certificate's CA is no longer trusted.
     pub reason: &'static str,
 }
 
-/// Labels of a request whose client would rather have spoken HTTP/3.
+/// Labels of a request whose client fell back from HTTP/3.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct DowngradeLabels {
-    /// Why it did not, as it says: one of [`crate::wire::headers::DOWNGRADES`], or `other`.
+    /// The client's reason: one of [`crate::wire::headers::DOWNGRADES`], or `other`.
     pub reason: &'static str,
 }
 
-/// Labels of a peer's heartbeat that was answered.
+/// Labels of an accepted heartbeat.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct HeartbeatLabels {
-    /// `renewed`, or `none` where the peer may not serve.
+    /// `renewed`, or `none` if the peer may not serve.
     pub lease: &'static str,
 }
 
 /// Labels of a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct BackupLabels {
-    /// `whole`, `failed`, or `left` where the caller did.
+    /// `whole`, `failed`, or `left` if the client disconnected.
     pub end: &'static str,
 }
 
 /// Labels of a page of shards.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct PageLabels {
-    /// `anew`; `kept`, sent as it was made for somebody before; or `items` where only those were.
+    /// `anew` (cache miss), `kept` (whole response cached) or `items` (only the items cached).
     pub made: &'static str,
 }
 
@@ -88,7 +88,7 @@ pub struct WatchLabels {
     pub transport: &'static str,
 }
 
-/// Labels of what watches were told.
+/// Labels of messages sent to watches.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct WatchMessageLabels {
     /// `peers.watch`
@@ -104,7 +104,7 @@ impl From<WatchLabels> for WatchMessageLabels {
 /// Labels of a watch that ended.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct WatchEndLabels {
-    /// The error code, or `left` where the caller did.
+    /// The error code, or `left` if the client disconnected.
     pub end: &'static str,
 }
 
@@ -115,7 +115,7 @@ pub struct MoveLabels {
     pub end: &'static str,
 }
 
-/// Everything that the API server counts.
+/// All metrics of the API server.
 #[derive(Clone)]
 pub(crate) struct Metrics {
     requests: Family<RequestLabels, Counter>,
@@ -130,7 +130,7 @@ pub(crate) struct Metrics {
     pub(crate) auth_throttled: Counter,
     pub(crate) replayed: Counter,
     pub(crate) panics: Panics,
-    /// Backups that ended, by `whole` or not.
+    /// Finished backups, by outcome.
     pub(crate) backups: Family<BackupLabels, Counter>,
     pub(crate) backup_bytes: Counter,
     pub(crate) shard_pages: Family<PageLabels, Counter>,
@@ -139,11 +139,11 @@ pub(crate) struct Metrics {
     pub(crate) watch_messages: Family<WatchMessageLabels, Counter>,
     pub(crate) watch_ends: Family<WatchEndLabels, Counter>,
     pub(crate) watch_lag: Gauge,
-    /// Moves of shards that ended, as this node saw it.
+    /// Finished shard moves that this node observed.
     pub(crate) moves: Family<MoveLabels, Counter>,
 }
 
-/// One more in a gauge, until it is dropped.
+/// Increments a gauge, and decrements it on drop.
 pub(crate) struct GaugeGuard(Gauge);
 
 impl GaugeGuard {
@@ -159,7 +159,7 @@ impl Drop for GaugeGuard {
     }
 }
 
-/// Panics that were caught: each cost one request its answer.
+/// Counts caught panics. Each one failed one request.
 #[derive(Clone)]
 pub(crate) struct Panics(Counter);
 
@@ -168,18 +168,18 @@ impl Panics {
         Self(counter)
     }
 
-    /// Counts and logs a panic, and says what its request is answered.
+    /// Counts and logs a panic, and returns the error for its request.
     pub(crate) fn caught(&self, request_id: &str, panic: &(dyn Any + Send)) -> Error {
         self.0.inc();
         let text = panic.downcast_ref::<&str>().copied();
         let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str));
         tracing::error!(request_id, panic = text.unwrap_or("not a text"), "a request panicked");
-        Error::internal("this request met a defect of the node")
+        Error::internal("internal error: request handler panicked")
     }
 }
 
 impl Metrics {
-    /// Registers everything that is counted of requests under `meshkit_api_`.
+    /// Registers the metrics. Those of requests have the prefix `meshkit_api_`.
     pub(crate) fn register(registry: &mut Registry) -> Self {
         let metrics = Self {
             requests: Family::default(),
@@ -206,7 +206,7 @@ impl Metrics {
         };
         registry.register(
             "meshkit_shard_moves",
-            "Moves of shards that ended, as this node saw it",
+            "Finished shard moves observed by this node, by outcome",
             metrics.moves.clone(),
         );
         let registry = registry.sub_registry_with_prefix("meshkit_api");
@@ -217,12 +217,12 @@ impl Metrics {
         );
         registry.register(
             "request_duration_seconds",
-            "Time from the head of a request to the head of its answer",
+            "Time from request headers to response headers",
             metrics.durations.clone(),
         );
         registry.register(
             "requests_in_flight",
-            "Requests under way, until the last byte of their answers is written",
+            "Requests in flight, each until its response is fully written",
             metrics.in_flight.clone(),
         );
         registry.register("connections", "Connections that are open", metrics.connections.clone());
@@ -233,43 +233,43 @@ impl Metrics {
         );
         registry.register(
             "transport_downgrades",
-            "Requests over TCP of clients that wanted HTTP/3 and fell back, by the reason that they give",
+            "Requests over TCP from clients that fell back from HTTP/3, by reported reason",
             metrics.downgrades.clone(),
         );
         registry.register(
             "forwarded",
-            "Requests carried to the leader for their callers",
+            "Requests forwarded to the leader or to another cluster",
             metrics.forwarded.clone(),
         );
         metrics.register_authentication(registry);
         registry.register(
             "replayed",
-            "Retries answered from their first attempt",
+            "Retries that received the result of their first attempt",
             metrics.replayed.clone(),
         );
         registry.register(
             "panics",
-            "Panics that were caught; each cost one request its answer, and its log line names the request",
+            "Caught panics; each failed one request, whose id is in the log",
             metrics.panics.0.clone(),
         );
         registry.register(
             "backups",
-            "Backups that were begun, by how they ended",
+            "Finished backups, by outcome",
             metrics.backups.clone(),
         );
         registry.register(
             "backup_bytes",
-            "Bytes of backups that were handed to callers",
+            "Backup bytes sent to clients",
             metrics.backup_bytes.clone(),
         );
         registry.register(
             "shard_pages",
-            "Pages of shards, by what of them was kept from one before",
+            "Shard pages served, by cache result",
             metrics.shard_pages.clone(),
         );
         registry.register(
             "heartbeats",
-            "Heartbeats of peers that were answered, by whether their lease was renewed",
+            "Accepted peer heartbeats, by whether the lease was renewed",
             metrics.heartbeats.clone(),
         );
         metrics.register_watches(registry);
@@ -279,7 +279,7 @@ impl Metrics {
     fn register_authentication(&self, registry: &mut Registry) {
         registry.register(
             "forged_forwarding_headers",
-            "Forwarding headers thrown away because their sender is no member node",
+            "Forwarding headers dropped because their sender is not a member node",
             self.forged.clone(),
         );
         registry.register(
@@ -302,17 +302,17 @@ impl Metrics {
         );
         registry.register(
             "watch_messages",
-            "Messages about revisions that were handed to watches, by action",
+            "Change messages sent to watches, by action",
             self.watch_messages.clone(),
         );
         registry.register(
             "watch_ends",
-            "Watches that ended, by error code, or left where the caller did",
+            "Watches that ended, by error code, or left if the client disconnected",
             self.watch_ends.clone(),
         );
         registry.register(
             "watch_lag_revisions",
-            "How many revisions the slowest watch is behind this node",
+            "Lag of this node's slowest watch, in revisions",
             self.watch_lag.clone(),
         );
     }
@@ -332,15 +332,15 @@ fn histogram() -> Histogram {
     Histogram::new(exponential_buckets(0.0001, 2.0, 19))
 }
 
-/// The registry in Prometheus' text form.
+/// Renders the registry in the Prometheus text format.
 ///
 /// # Errors
 /// A collector failed to write.
 pub fn render(registry: &Registry) -> Result<String, std::fmt::Error> {
     let mut open_metrics = String::with_capacity(16 * 1024);
     text::encode(&mut open_metrics, registry)?;
-    // The library writes OpenMetrics, whose counters are declared without the suffix that their samples have.
-    // Prometheus' older form, which every scraper reads, declares the name that the samples have.
+    // The library writes OpenMetrics, which declares counters without the `_total` suffix of their samples. The older
+    // Prometheus format, which every scraper reads, declares them with it.
     let mut plain = String::with_capacity(open_metrics.len());
     let mut counter = "";
     let lines: Vec<&str> = open_metrics.lines().collect();

@@ -1,4 +1,4 @@
-//! Counts how moves of shards end, from what the node applies: the state knows only those that are under way.
+//! Counts the outcomes of shard moves from applied units, because the state holds only moves in progress.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::metrics::MoveLabels;
 
-/// Reads the broadcast of applied units until the server stops. What is lost to a slow reader is not counted.
+/// Reads the broadcast of applied units until the server stops. Units missed by lagging are not counted.
 pub(crate) async fn count(
     moves: Family<MoveLabels, Counter>,
     mut units: broadcast::Receiver<Arc<Recorded>>,
@@ -26,13 +26,13 @@ pub(crate) async fn count(
                     moves.get_or_create(&MoveLabels { end }).inc();
                 }
             }
-            Err(RecvError::Lagged(missed)) => tracing::debug!(missed, "ends of moves may not have been counted"),
+            Err(RecvError::Lagged(missed)) => tracing::debug!(missed, "move counter lagged: outcomes may be missing"),
             Err(RecvError::Closed) => return,
         }
     }
 }
 
-/// How each move ended that a unit has ended.
+/// Returns the outcome of each move that a unit ended.
 fn ends(recorded: &Recorded) -> impl Iterator<Item = &'static str> {
     let unit = &recorded.unit;
     let events = match &unit.outcome {

@@ -1,6 +1,6 @@
-//! Traces: a request's span takes up the trace that its caller is in (W3C Trace Context), and hands it on.
+//! Tracing. A request's span joins its caller's trace (W3C Trace Context), and propagates it.
 //!
-//! Where no traces are collected all of this does nothing, and a caller's headers are carried on as they came.
+//! If tracing is off, this module does nothing, and a caller's headers are forwarded unchanged.
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use opentelemetry::{
@@ -12,10 +12,10 @@ use tracing_opentelemetry::OpenTelemetrySpanExt as _;
 
 /// <https://www.w3.org/TR/trace-context/#traceparent-header>
 pub(crate) const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
-/// What further vendors add to it. Not taken into account, and dropped where this node puts itself between.
+/// Vendor-specific trace state. It is ignored, and dropped if this node inserts its own span.
 const TRACESTATE: HeaderName = HeaderName::from_static("tracestate");
 
-/// The span of a request, as a child of what its caller names.
+/// Creates the span of a request, as a child of the caller's span.
 pub(crate) fn request(headers: &HeaderMap, request_id: &str, api: &'static str, transport: &'static str) -> Span {
     let span = tracing::error_span!(
         target: raft::traces::TARGET,
@@ -29,14 +29,14 @@ pub(crate) fn request(headers: &HeaderMap, request_id: &str, api: &'static str, 
         && let Some(parent) = headers.get(TRACEPARENT).and_then(parse)
     {
         let context = Context::new().with_remote_span_context(parent);
-        // Refused only for a span that was begun already, which this one was not.
+        // This fails only for a span that has already started, and this one has not.
         span.set_parent(context).ok();
     }
     span
 }
 
-/// What became of it.
-pub(crate) fn answered(span: &Span, action: &'static str, code: &str, failed: bool) {
+/// Records a request's outcome on its span.
+pub(crate) fn record_outcome(span: &Span, action: &'static str, code: &str, failed: bool) {
     if span.is_disabled() {
         return;
     }
@@ -49,8 +49,8 @@ pub(crate) fn answered(span: &Span, action: &'static str, code: &str, failed: bo
     }
 }
 
-/// Hands the current trace on to who is asked next.
-pub(crate) fn hand_on(headers: &mut HeaderMap) {
+/// Propagates the current trace in the headers of an outgoing request.
+pub(crate) fn propagate(headers: &mut HeaderMap) {
     let context = Span::current().context();
     let current = context.span().span_context().clone();
     if let Some(value) = header(&current) {
@@ -64,7 +64,7 @@ fn header(of: &SpanContext) -> Option<HeaderValue> {
     HeaderValue::try_from(text).ok().filter(|_| of.is_valid())
 }
 
-/// Reads `version-trace-span-flags`. None for what is not that: it is ignored, as the specification asks.
+/// Parses `version-trace-span-flags`. Returns `None` for a malformed value, which the specification says to ignore.
 fn parse(value: &HeaderValue) -> Option<SpanContext> {
     let text = value.to_str().ok()?;
     let mut parts = text.split('-');
@@ -72,7 +72,7 @@ fn parse(value: &HeaderValue) -> Option<SpanContext> {
     let hex = |part: &str, digits| {
         part.len() == digits && part.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'))
     };
-    // Later versions may add parts, this one may not; `ff` is no version.
+    // Later versions may add parts, but version 00 may not. Version `ff` is invalid.
     let whole = version != "00" || parts.next().is_none();
     if !(hex(version, 2) && version != "ff" && hex(trace, 32) && hex(span, 16) && hex(flags, 2) && whole) {
         return None;
@@ -94,12 +94,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_read_is_what_is_handed_on() {
+    fn traceparent_round_trips() {
         let given = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
         let context = parse(&HeaderValue::from_static(given)).unwrap();
         assert!(context.is_remote() && context.is_sampled());
         assert_eq!(header(&context).unwrap(), given);
-        // A later version is read as far as it is known.
+        // The known parts of a later version are read.
         let later = "01-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-03-more";
         assert_eq!(
             header(&parse(&HeaderValue::from_static(later)).unwrap()).unwrap(),
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_trace_is_ignored() {
+    fn malformed_traceparent_is_ignored() {
         for text in [
             "",
             "00",

@@ -1,7 +1,8 @@
 //! Confines the watches of callers without `mesh.observe`: a peer to its own shards, a service to its own namespaces.
 //!
-//! A deleted name can be reused by another service, and shard records do not name their service. A shard watch is therefore tied
-//! to one lifetime of its namespace or joined peer. Outside that lifetime it gets `compacted`, so the client takes a new snapshot.
+//! Another service can reuse a deleted name, and shard records do not name their service. A shard watch is therefore
+//! tied to one lifetime of its namespace or joined peer. Outside that lifetime it gets `compacted`, so the client takes
+//! a new snapshot.
 
 use proto::{
     codes::Code,

@@ -19,7 +19,7 @@ const CHECK_WITHIN: Duration = Duration::from_secs(2);
 #[derive(Default)]
 pub(super) struct ContactMonitor {
     last_check: Mutex<Option<Instant>>,
-    /// The first of the checks in a row that found no quorum.
+    /// The time of the first of the consecutive checks that found no quorum.
     quorum_lost: Mutex<Option<Instant>>,
     /// The last failed check, with the time at which it began.
     failure: Mutex<Option<(Instant, Error)>>,

@@ -8,7 +8,7 @@ use statemachine::{Change, MeshState, NamespaceId, Record};
 
 use crate::wire::convert;
 
-/// The most bytes of endpoints in a change's `before`. With more, a unit of 500 shards could exceed gRPC's 4 MiB.
+/// Maximum size of the endpoints in a change's `before`. With more, a unit of 500 shards could exceed gRPC's 4 MiB.
 const BEFORE_BYTES_MAX: usize = 2048;
 
 /// Sets the routing fields on both sides of a change to a shard.

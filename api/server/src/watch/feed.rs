@@ -1,4 +1,4 @@
-//! What all watches of one subject share: the last messages, encoded once, and who waits for the next.
+//! The feed that all watches of one subject share: recent messages, each encoded once, and the waiting watchers.
 
 use std::{
     collections::VecDeque,
@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use super::{frames::Event, subject::Subject};
 
-/// Memory that the messages of all feeds take, against what they may take together.
+/// The memory budget that the messages of all feeds share.
 #[derive(Debug)]
 pub(crate) struct Budget {
     used: AtomicUsize,
@@ -32,47 +32,47 @@ impl Budget {
     }
 }
 
-/// The messages of one subject, and those who follow them.
+/// The messages and watchers of one subject.
 pub(crate) struct Feed {
     pub(crate) subject: Subject,
     pub(crate) mesh: MeshId,
-    /// Messages about revisions that were handed to watchers.
+    /// Counts the change messages sent to watchers.
     pub(crate) sent: Counter,
     budget: Arc<Budget>,
     inner: Mutex<Inner>,
 }
 
 struct Inner {
-    /// Every message after this position is kept.
+    /// Every message after this position is in `events`.
     base: Position,
-    /// Everything up to here was looked at.
+    /// The last position that the feed has processed.
     head: Position,
     events: VecDeque<Arc<Event>>,
-    /// That everything up to `head` was sent, once somebody wants to know.
+    /// The cached progress message for `head`, created on demand.
     progress: Option<Arc<Event>>,
-    /// Whether there is a message that nobody was woken for.
-    news: bool,
-    /// How often the line of history was left. Who has seen fewer looks into history for what it means.
-    breaks: u64,
+    /// True if a message has arrived since the watchers were last woken.
+    has_new_events: bool,
+    /// The number of resets. A watcher that has seen fewer must check its position against history.
+    resets: u64,
     slots: Vec<Option<Slot>>,
     free: Vec<usize>,
 }
 
-/// One watcher.
+/// The registration of one watcher.
 struct Slot {
     waker: Option<Waker>,
-    /// When it wants to be woken in any case.
+    /// The time at which it must be woken even without a message.
     due: Instant,
     at: Revision,
 }
 
 /// Result of polling a feed for a watcher.
 pub(crate) enum FeedPoll {
-    /// A message, and how many revisions the watcher is behind.
+    /// The next message, and the watcher's lag in revisions.
     Event(Arc<Event>, u64),
-    /// What comes next for it is not kept here any more.
+    /// The watcher's next message is no longer in the feed.
     Behind,
-    /// Nothing; everything up to this position was looked at. It is woken when there is more.
+    /// There is no message up to this position. The watcher is woken when one arrives.
     Idle(Position),
 }
 
@@ -88,15 +88,15 @@ impl Feed {
                 head,
                 events: VecDeque::new(),
                 progress: None,
-                news: false,
-                breaks: 0,
+                has_new_events: false,
+                resets: 0,
                 slots: Vec::new(),
                 free: Vec::new(),
             }),
         }
     }
 
-    /// A place for a watcher that has everything up to `at`, and how often the line was left so far.
+    /// Registers a watcher at revision `at`. Returns its key and the number of resets so far.
     pub(crate) fn enter(&self, at: Revision) -> (usize, u64) {
         let mut inner = self.inner.lock();
         let slot = Slot {
@@ -114,10 +114,10 @@ impl Feed {
                 inner.slots.len() - 1
             }
         };
-        (key, inner.breaks)
+        (key, inner.resets)
     }
 
-    /// Gives a place up.
+    /// Unregisters a watcher.
     pub(crate) fn leave(&self, key: usize) {
         let mut inner = self.inner.lock();
         if let Some(slot) = inner.slots.get_mut(key) {
@@ -126,11 +126,11 @@ impl Feed {
         }
     }
 
-    /// What comes after `at` for the watcher with this place, which is woken at `due` in any case.
-    pub(crate) fn next(&self, key: usize, breaks: u64, at: Position, due: Instant, cx: &Context<'_>) -> FeedPoll {
+    /// Returns the message after `at` for a watcher. If there is none, the watcher is woken no later than `due`.
+    pub(crate) fn next(&self, key: usize, resets: u64, at: Position, due: Instant, cx: &Context<'_>) -> FeedPoll {
         let mut inner = self.inner.lock();
         let inner = &mut *inner;
-        if inner.breaks != breaks || at.revision < inner.base.revision {
+        if inner.resets != resets || at.revision < inner.base.revision {
             return FeedPoll::Behind;
         }
         let next = inner
@@ -151,7 +151,7 @@ impl Feed {
         }
     }
 
-    /// Has a watcher woken at `due` while it waits for something else.
+    /// Schedules a wake-up at `due` for a watcher that is waiting for something else.
     pub(crate) fn wait(&self, key: usize, due: Instant, cx: &Context<'_>) {
         let mut inner = self.inner.lock();
         if let Some(slot) = inner.slots.get_mut(key).and_then(Option::as_mut) {
@@ -160,17 +160,17 @@ impl Feed {
         }
     }
 
-    /// How often the line of history was left.
-    pub(crate) fn breaks(&self) -> u64 {
-        self.inner.lock().breaks
+    /// Returns the number of resets.
+    pub(crate) fn resets(&self) -> u64 {
+        self.inner.lock().resets
     }
 
-    /// How far behind the head a position is.
+    /// Returns the number of revisions between `at` and the head.
     pub(crate) fn lag(&self, at: Revision) -> u64 {
         self.inner.lock().head.revision.0.saturating_sub(at.0)
     }
 
-    /// That everything up to a position was sent.
+    /// Returns the progress message for a position.
     pub(crate) fn progress(&self, at: Position, epoch: Option<Epoch>) -> Arc<Event> {
         let mut inner = self.inner.lock();
         if let Some(made) = &inner.progress
@@ -185,23 +185,23 @@ impl Feed {
         made
     }
 
-    /// Takes the next revision in. Those who wait are not woken yet.
+    /// Appends the next revision, without waking the watchers.
     pub(crate) fn push(&self, recorded: &Recorded, previous: Hash, current: &MeshState) {
         let event = self.subject.event(recorded, previous, &self.mesh, current);
         let mut inner = self.inner.lock();
         inner.head = recorded.unit.position;
         if let Some(event) = event {
             self.keep(&mut inner, event);
-            inner.news = true;
+            inner.has_new_events = true;
         }
     }
 
-    /// Wakes who waits, where there is something since the last time.
+    /// Wakes the waiting watchers if a message has arrived since the last call.
     pub(crate) fn wake(&self) {
         let mut woken = Vec::new();
         {
             let mut inner = self.inner.lock();
-            if std::mem::take(&mut inner.news) {
+            if std::mem::take(&mut inner.has_new_events) {
                 woken.extend(inner.slots.iter_mut().flatten().filter_map(|slot| slot.waker.take()));
             }
         }
@@ -211,7 +211,7 @@ impl Feed {
     fn keep(&self, inner: &mut Inner, event: Event) {
         self.budget.used.fetch_add(event.cost(), Ordering::Relaxed);
         inner.events.push_back(Arc::new(event));
-        // The newest one stays: who keeps up finds it.
+        // The newest message always stays, for watchers that keep up.
         while inner.events.len() > 1 && self.budget.used.load(Ordering::Relaxed) > self.budget.most {
             self.drop_first(inner);
         }
@@ -224,8 +224,8 @@ impl Feed {
         }
     }
 
-    /// Begins anew at a position that does not follow what came before, or not without a gap.
-    pub(crate) fn leap(&self, head: Position) {
+    /// Resets the feed to a position after a gap or on another history.
+    pub(crate) fn reset_to(&self, head: Position) {
         let mut woken = Vec::new();
         {
             let mut inner = self.inner.lock();
@@ -233,20 +233,20 @@ impl Feed {
                 self.drop_first(&mut inner);
             }
             (inner.base, inner.head) = (head, head);
-            inner.breaks += 1;
+            inner.resets += 1;
             woken.extend(inner.slots.iter_mut().flatten().filter_map(|slot| slot.waker.take()));
         }
         woken.into_iter().for_each(Waker::wake);
     }
 
-    /// Wakes those whose time has come (all of them, where `all` says so), and drops the messages that everybody has.
-    /// Answers how far the slowest is behind; none where nobody is there.
+    /// Wakes the watchers that are due, or all if `all` is set, and drops messages that every watcher has received.
+    /// Returns the slowest watcher's lag, or `None` if there are no watchers.
     pub(crate) fn tick(&self, now: Instant, all: bool) -> Option<u64> {
         let mut woken = Vec::new();
         let lag = {
             let mut inner = self.inner.lock();
             let inner = &mut *inner;
-            // Who is further behind than what is kept reads history until it has caught up, and keeps nothing here.
+            // A watcher that is behind `base` reads from history, so it retains no messages here.
             let (mut slowest, mut needed): (Option<Revision>, _) = (None, inner.head.revision);
             for slot in inner.slots.iter_mut().flatten() {
                 slowest = Some(slowest.map_or(slot.at, |slowest| slowest.min(slot.at)));

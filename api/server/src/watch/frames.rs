@@ -1,4 +1,4 @@
-//! Messages of watches in the bytes that leave: made once, shared by all who get them.
+//! Encoded watch messages. Each is encoded once and shared by all its recipients.
 
 use std::sync::OnceLock;
 
@@ -9,7 +9,7 @@ use statemachine::Position;
 
 use crate::{rest, wire::framing::MESSAGE_HEAD_BYTES};
 
-/// What the caller reads.
+/// The wire format of a watch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Wire {
     /// gRPC messages.
@@ -18,7 +18,7 @@ pub(crate) enum Wire {
     Sse,
 }
 
-/// A message with the position that it is about.
+/// An encoded message with its position.
 #[derive(Debug)]
 pub(crate) struct Event {
     pub(crate) position: Position,
@@ -35,7 +35,7 @@ impl Event {
         }
     }
 
-    /// Its bytes on a wire. `of` is what it is.
+    /// Returns the message in a wire format. `of` is its type.
     pub(crate) fn on(&self, wire: Wire, of: &MessageDescriptor) -> Bytes {
         match wire {
             Wire::Grpc => self.grpc.clone(),
@@ -46,20 +46,20 @@ impl Event {
         }
     }
 
-    /// About how much memory it takes.
+    /// Estimates its memory use, in bytes.
     pub(crate) fn cost(&self) -> usize {
-        // As an event it is about twice as long.
+        // The server-sent event is about twice as long as the gRPC frame.
         3 * self.grpc.len() + 256
     }
 }
 
-/// A message as gRPC sends it.
+/// Encodes a message as a gRPC frame.
 pub(crate) fn grpc<M: Message>(message: &M) -> Bytes {
     let length = message.encoded_len();
-    // A vector, since messages are written a few bytes at a time.
+    // A `Vec` is fastest, because the encoder writes a few bytes at a time.
     let mut framed = Vec::with_capacity(MESSAGE_HEAD_BYTES + length);
     framed.put_u8(0);
-    // A unit is bounded by far less than what 32 bits say.
+    // A unit's size limit is far below `u32::MAX`.
     framed.put_u32(u32::try_from(length).unwrap_or(u32::MAX));
     message.encode_raw(&mut framed);
     framed.into()

@@ -1,4 +1,4 @@
-//! Follows the history of the mesh for all watches of a node: one task, which takes every revision once and in order.
+//! Distributes the mesh's revisions to all watches of a node. One task processes every revision once, in order.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -36,41 +36,41 @@ use crate::{
 };
 use proto::codes::Code;
 
-/// How often it is looked after those whose time has come.
+/// Interval between checks for watchers that are due.
 const TICK: Duration = Duration::from_millis(50);
-/// The most revisions that are kept for those who just fell behind, or begin a moment ago. Feeds keep their own messages,
-/// and further back there is history; each of these takes some kilobytes, also where nobody watches.
+/// Maximum number of recent revisions cached for watches that are slightly behind or start from a recent token. Feeds
+/// keep their own messages, and older revisions come from history. Each takes a few kilobytes, even if there are no
+/// watches.
 const RECENT_MAX: usize = 512;
-/// Their share of what watches may take.
+/// The cache of recent revisions may use the backlog budget divided by this.
 const RECENT_SHARE: usize = 32;
-/// The most revisions that are taken in at once.
+/// Maximum number of revisions processed in one batch.
 const BURST_MAX: usize = 64;
-/// From one time that those who wait are woken to the next. The first revision after a pause leaves at once; where many
-/// follow, each watcher sends what came in this time together, rather than take a turn, a record of TLS and a system call
-/// for every one.
+/// Minimum interval between wake-ups. The first revision after a pause is sent immediately. In a burst, each watcher
+/// sends an interval's messages together, which saves a poll, a TLS record and a system call per message.
 const WAKE_EVERY: Duration = Duration::from_millis(5);
-/// How long a read of history may take.
+/// Timeout for a history read.
 const READ_WITHIN: Duration = Duration::from_secs(30);
 
-/// Where the watches of a node meet.
+/// The source of revisions for all watches of a node.
 pub(crate) struct Hub {
     inner: Mutex<Inner>,
     budget: Arc<Budget>,
     recent_bytes_max: usize,
-    /// How many watches were begun.
+    /// The number of watches opened so far.
     count: AtomicU32,
-    /// Told when there is a feed more: where there was none, the hub waits for revisions alone.
-    begun: Notify,
+    /// Notified when a feed is added, because the hub does not tick while it has no feeds.
+    feed_added: Notify,
     lag: Gauge,
     pub(super) contact: Arc<ContactMonitor>,
 }
 
 struct Inner {
-    /// Everything up to here was handed to the feeds.
+    /// The last position passed to the feeds.
     head: Position,
-    /// The audit chain's hash there.
+    /// The audit chain's hash at `head`.
     chain: Hash,
-    /// The last revisions without a gap, each with the chain's hash before it.
+    /// The most recent consecutive revisions, each with the chain's hash before it.
     recent: VecDeque<(Arc<Recorded>, Hash)>,
     recent_bytes: usize,
     feeds: BTreeMap<Vec<String>, Weak<Feed>>,
@@ -90,18 +90,18 @@ impl Hub {
             budget: Budget::new(backlog_bytes_max),
             recent_bytes_max: backlog_bytes_max / RECENT_SHARE,
             count: AtomicU32::new(0),
-            begun: Notify::new(),
+            feed_added: Notify::new(),
             lag,
             contact: Arc::default(),
         }
     }
 
-    /// Another number with every call.
+    /// Returns the next value of a counter.
     pub(crate) fn number(&self) -> u32 {
         self.count.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// The feed of a subject, shared with all who watch the same.
+    /// Returns the feed of a subject, which all its watches share.
     pub(crate) fn feed(&self, subject: Subject, mesh: &MeshId, sent: Counter) -> Arc<Feed> {
         let mut inner = self.inner.lock();
         if let Some(feed) = inner.feeds.get(&subject.key).and_then(Weak::upgrade) {
@@ -116,11 +116,11 @@ impl Hub {
             Arc::clone(&self.budget),
         ));
         inner.feeds.insert(key, Arc::downgrade(&feed));
-        self.begun.notify_one();
+        self.feed_added.notify_one();
         feed
     }
 
-    /// The revisions after a position that are at hand, at most `limit`; none where the next one is not.
+    /// Returns at most `limit` cached revisions after a position, or `None` if the next one is not cached.
     pub(crate) fn recent(&self, after: Position, limit: usize) -> Option<ChainedUnits> {
         let inner = self.inner.lock();
         let first = inner.recent.front()?.0.unit.position.revision;
@@ -132,46 +132,46 @@ impl Hub {
     pub(crate) async fn run(self: Arc<Self>, core: Arc<Core>, mut units: broadcast::Receiver<Arc<Recorded>>) {
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        // Whether history has to be looked at for what was missed.
+        // True if missed revisions must be read from history.
         let mut missed = false;
         let mut reseeded = core.handle.watch_reseeded();
-        // When those who wait were woken last, and when they have to be woken for what came since.
-        let (mut woken, mut owed) = (None::<Instant>, None::<Instant>);
+        // The time of the last wake-up, and the time at which the next one is due for newer messages.
+        let (mut woken, mut wake_due) = (None::<Instant>, None::<Instant>);
         loop {
-            let due = owed.unwrap_or_else(Instant::now);
+            let due = wake_due.unwrap_or_else(Instant::now);
             tokio::select! {
                 biased;
                 () = core.stop.cancelled() => break,
-                () = sleep_until(due), if owed.is_some() => {
+                () = sleep_until(due), if wake_due.is_some() => {
                     self.wake();
-                    (woken, owed) = (Some(Instant::now()), None);
+                    (woken, wake_due) = (Some(Instant::now()), None);
                 }
                 received = units.recv() => match received {
                     Ok(recorded) => {
-                        missed |= !self.take_all(&core, recorded, &mut units);
-                        owed = owed.or(Some(woken.map_or(due, |woken| woken + WAKE_EVERY)));
+                        missed |= !self.process_batch(&core, recorded, &mut units);
+                        wake_due = wake_due.or(Some(woken.map_or(due, |woken| woken + WAKE_EVERY)));
                     }
                     Err(RecvError::Lagged(_)) => missed = true,
                     Err(RecvError::Closed) => break,
                 },
-                // Snapshots that are installed bring no units: they are noticed here.
+                // Installing a snapshot broadcasts no units, so the tick detects it.
                 _ = tick.tick(), if missed || self.has_feeds() => {
                     missed |= units.is_empty() && core.handle.view().position() != self.inner.lock().head;
                     let broken = core.stop.is_cancelled() || core.check_serves().is_err();
                     self.contact.tick(&core);
                     self.tick(broken);
                 }
-                () = self.begun.notified() => missed |= self.is_replaced(&core),
+                () = self.feed_added.notified() => missed |= self.is_replaced(&core),
                 // A reseed can replace revisions within one timeline, which positions do not show.
                 Ok(()) = reseeded.changed() => {
-                    self.leap(&core.handle.view());
+                    self.reset_to(&core.handle.view());
                     missed = true;
                 }
             }
             if missed {
                 missed = !self.catch_up(&core).await;
                 if missed {
-                    // History could not be read: not again before the next tick.
+                    // Reading history failed. Retries after the next tick.
                     tick.tick().await;
                 }
             }
@@ -182,13 +182,13 @@ impl Hub {
     /// Returns true if the hub is at a position that this node's history no longer contains, as after a reseed.
     fn is_replaced(&self, core: &Core) -> bool {
         let head = self.inner.lock().head;
-        head.revision != Revision(0) && cursor::on_line(head, &core.handle.view().state().mesh).is_err()
+        head.revision != Revision(0) && cursor::check_on_history(head, &core.handle.view().state().mesh).is_err()
     }
 
     /// Waits until the hub has dropped the revisions of a replaced history. The caller sets the deadline.
     pub(crate) async fn wait_until_current(&self, core: &Core) {
         while self.is_replaced(core) {
-            self.begun.notify_one();
+            self.feed_added.notify_one();
             tokio::time::sleep(WAKE_EVERY).await;
         }
     }
@@ -208,8 +208,8 @@ impl Hub {
         self.lag.set(i64::try_from(lag.unwrap_or(0)).unwrap_or(i64::MAX));
     }
 
-    /// Takes in a revision and what came together with it, as far as it is there. False where one does not follow.
-    fn take_all(&self, core: &Core, first: Arc<Recorded>, units: &mut broadcast::Receiver<Arc<Recorded>>) -> bool {
+    /// Processes a revision and those already queued behind it. Returns false if there is a gap.
+    fn process_batch(&self, core: &Core, first: Arc<Recorded>, units: &mut broadcast::Receiver<Arc<Recorded>>) -> bool {
         let mut follows = self.take(core, first);
         for _ in 1..BURST_MAX {
             if !follows {
@@ -218,25 +218,25 @@ impl Hub {
             follows = match units.try_recv() {
                 Ok(recorded) => self.take(core, recorded),
                 Err(TryRecvError::Lagged(_)) => false,
-                // The end is seen by whoever waits for the next.
+                // The main loop's next receive notices a closed channel.
                 Err(TryRecvError::Empty | TryRecvError::Closed) => break,
             };
         }
         follows
     }
 
-    /// Wakes all who wait for what was taken in.
+    /// Wakes the watchers of all feeds that have new messages.
     fn wake(&self) {
         let feeds: Vec<_> = self.inner.lock().feeds.values().filter_map(Weak::upgrade).collect();
         feeds.iter().for_each(|feed| feed.wake());
     }
 
-    /// Takes a revision in; false where it does not follow the last one.
+    /// Processes one revision. Returns false if it does not follow the head.
     fn take(&self, core: &Core, recorded: Arc<Recorded>) -> bool {
         let (feeds, previous) = {
             let mut inner = self.inner.lock();
             if recorded.unit.parent != inner.head {
-                // What was read from history meanwhile comes again.
+                // A revision that was already read from history may also arrive by broadcast.
                 let known = recorded.unit.position.revision <= inner.head.revision;
                 return known && recorded.unit.position.timeline == inner.head.timeline;
             }
@@ -259,16 +259,17 @@ impl Hub {
         true
     }
 
-    /// Reads from history what the broadcast left out, as far as this node has applied. False where it cannot be read.
+    /// If the hub missed revisions, reads them from history, up to this node's applied position. Returns false if the
+    /// read fails.
     async fn catch_up(&self, core: &Arc<Core>) -> bool {
         loop {
             let (view, head) = (core.handle.view(), self.inner.lock().head);
             if view.position() == head {
                 return true;
             }
-            if cursor::on_line(head, &view.state().mesh).is_err() && head.revision != Revision(0) {
+            if cursor::check_on_history(head, &view.state().mesh).is_err() && head.revision != Revision(0) {
                 tracing::warn!(from = %head.revision, to = %view.position().revision, "this node's history was replaced");
-                self.leap(&view);
+                self.reset_to(&view);
                 return true;
             }
             let from = view.clone();
@@ -282,9 +283,9 @@ impl Hub {
                         return false;
                     }
                 }
-                Err(error) if error.code() == Code::Compacted => self.leap(&view),
+                Err(error) if error.code() == Code::Compacted => self.reset_to(&view),
                 Err(error) => {
-                    tracing::warn!(%error, "watches wait: what they are to see next could not be read");
+                    tracing::warn!(%error, "watch hub stalled: cannot read history");
                     return false;
                 }
             }
@@ -294,8 +295,8 @@ impl Hub {
         }
     }
 
-    /// Goes on at a view, leaving out what is before it: each watch looks for itself what that means for it.
-    fn leap(&self, view: &View) {
+    /// Resets the hub to a view and skips earlier revisions. Each watch then checks its own position against history.
+    fn reset_to(&self, view: &View) {
         let feeds: Vec<_> = {
             let mut inner = self.inner.lock();
             inner.head = view.position();
@@ -305,7 +306,7 @@ impl Hub {
             inner.feeds.values().filter_map(Weak::upgrade).collect()
         };
         for feed in feeds {
-            feed.leap(view.position());
+            feed.reset_to(view.position());
         }
     }
 }
@@ -323,7 +324,7 @@ impl Inner {
     }
 }
 
-/// About how much memory a revision takes: its bytes, and the same in its records.
+/// Estimates a revision's memory use: its encoded bytes and its decoded records.
 fn cost(recorded: &Recorded) -> usize {
     4 * recorded.bytes.len() + 512
 }

@@ -1,8 +1,8 @@
-//! Watches: what happens, as it happens, from any position on.
+//! Watches: streams of changes from any position.
 //!
-//! One [`Hub`] follows the history of the node. Watches of one subject share a [`feed::Feed`], in which every message is
-//! encoded once; a watch itself ([`watcher::Watcher`]) holds only where it is. Who falls behind what the feed keeps reads
-//! history until it has caught up, so nothing is left out: a watch goes on without a gap or it ends and says why.
+//! One [`Hub`] follows the node's history. Watches of one subject share a [`feed::Feed`], which encodes every message
+//! once. Each watch ([`watcher::Watcher`]) holds only its position. A watch that falls behind its feed reads from
+//! history until it catches up. So a watch either continues without a gap or ends with an error.
 
 mod confinement;
 mod contact;
@@ -47,13 +47,13 @@ use crate::{
     wire::{convert, headers},
 };
 
-/// How often there is a progress message where the caller does not say.
+/// Default interval between progress messages.
 const PROGRESS_DEFAULT: Duration = Duration::from_secs(1);
 const PROGRESS_MIN: Duration = Duration::from_millis(100);
 const PROGRESS_MAX: Duration = Duration::from_secs(10);
-/// How long a node that is behind a token waits to get there.
+/// Time for which a node that is behind a token waits to catch up.
 const FUTURE_WITHIN: Duration = Duration::from_secs(2);
-/// Into how many parts the first interval is divided, so that watches that begin together do not progress together.
+/// Number of offsets for the first progress message, so that watches opened together do not send progress together.
 const SPREAD: u32 = 16;
 
 /// A request to open a watch.
@@ -64,14 +64,14 @@ pub(crate) struct WatchRequest<'a> {
     /// The request's message, encoded.
     pub(crate) message: &'a [u8],
     pub(crate) wire: Wire,
-    /// When it is over at the latest.
+    /// The deadline of the stream.
     pub(crate) ends: Instant,
 }
 
-/// Begins a watch.
+/// Opens a watch.
 ///
 /// # Errors
-/// Everything that can be wrong with the request or its token; `rate_limited` and `resource_exhausted`.
+/// Any error in the request or its token, `rate_limited` or `resource_exhausted`.
 pub(crate) async fn open(core: &Arc<Core>, hub: &Arc<Hub>, request: WatchRequest<'_>) -> Result<Response<Body>, Error> {
     let WatchRequest {
         call,
@@ -83,18 +83,18 @@ pub(crate) async fn open(core: &Arc<Core>, hub: &Arc<Hub>, request: WatchRequest
     } = request;
     let method = call.method;
     let level = core.handle.view().state().mesh.feature_level();
-    let (mut subject, asked) = Subject::read(method, message, level)?;
+    let (mut subject, watch_options) = Subject::read(method, message, level)?;
     let target = ConfinedTarget::of(core, &call, message)?;
-    let interval = interval(&asked)?;
+    let interval = interval(&watch_options)?;
     let permit = core.permits.watch(call.principal.as_ref().into())?;
     let required = RequiredRecords::of(method, message, wire)?;
-    let (view, resumed) = start(core, &subject, &asked, &required, (headers, wire), &call).await?;
+    let (view, resumed) = start(core, &subject, &watch_options, &required, (headers, wire), &call).await?;
     if let Some(target) = target {
         let confinement = target.resolve(core, &call, &view.state().mesh)?;
         resumed.map_or(Ok(()), |from| confinement.check_resume(from.revision))?;
         subject.confine(confinement);
     }
-    let (at, snapshot) = resumed.map_or_else(|| without_token(&subject, &asked, &view), |from| (from, None));
+    let (at, snapshot) = resumed.map_or_else(|| without_token(&subject, &watch_options, &view), |from| (from, None));
     hub.wait_until_current(core).await;
     let begun = begun(core, &call, headers, interval);
     let token = match snapshot {
@@ -137,14 +137,14 @@ pub(crate) async fn open(core: &Arc<Core>, hub: &Arc<Hub>, request: WatchRequest
 async fn start(
     core: &Core,
     subject: &Subject,
-    asked: &WatchOptions,
+    watch_options: &WatchOptions,
     required: &RequiredRecords,
     (headers, wire): (&HeaderMap, Wire),
     call: &Call,
 ) -> Result<(View, Option<Position>), Error> {
     let token = match headers::text(headers, headers::LAST_EVENT_ID)? {
         Some(last) if !last.is_empty() && wire == Wire::Sse => last,
-        _ => &asked.token,
+        _ => &watch_options.token,
     };
     if token.is_empty() {
         // Streams are not forwarded, and a browser cannot take its session to the active cluster.
@@ -175,7 +175,7 @@ async fn start(
     Ok((core.handle.view(), Some(position)))
 }
 
-/// What a watch says first.
+/// Builds the first message of a watch.
 fn begun(core: &Core, call: &Call, headers: &HeaderMap, interval: Duration) -> Begun {
     Begun {
         node: core.handle.node().to_string(),
@@ -204,11 +204,11 @@ fn answer(core: &Core, wire: Wire, revision: Revision, watcher: Watcher) -> Resp
     response
 }
 
-fn interval(asked: &WatchOptions) -> Result<Duration, Error> {
-    let Some(given) = asked.progress else {
+fn interval(watch_options: &WatchOptions) -> Result<Duration, Error> {
+    let Some(given) = watch_options.progress else {
         return Ok(PROGRESS_DEFAULT);
     };
-    let wrong = || Error::invalid("progressInterval", "from 100ms to 10s");
+    let wrong = || Error::invalid("progressInterval", "must be from 100ms to 10s");
     let interval = convert::checked_duration(given).ok_or_else(wrong)?;
     if (PROGRESS_MIN..=PROGRESS_MAX).contains(&interval) {
         Ok(interval)
@@ -218,12 +218,12 @@ fn interval(asked: &WatchOptions) -> Result<Duration, Error> {
 }
 
 /// Returns the first position and the snapshot of a watch without a resume token.
-fn without_token(subject: &Subject, asked: &WatchOptions, view: &View) -> (Position, Option<Snapshot>) {
+fn without_token(subject: &Subject, watch_options: &WatchOptions, view: &View) -> (Position, Option<Snapshot>) {
     let mesh = &view.state().mesh;
-    match (asked.snapshot, subject.is_audit()) {
+    match (watch_options.snapshot, subject.is_audit()) {
         (false, _) => (mesh.position(), None),
         (true, false) => (mesh.position(), Some(Snapshot::new(subject, mesh.clone()))),
-        // Everything that is kept is what there is of the trail.
+        // A snapshot of the audit trail is a replay of all retained records.
         (true, true) => {
             let revision = Revision(view.oldest().0.saturating_sub(1));
             let timeline = timeline_of(mesh, revision);
@@ -232,7 +232,7 @@ fn without_token(subject: &Subject, asked: &WatchOptions, view: &View) -> (Posit
     }
 }
 
-/// The timeline that a revision of a state's past is on.
+/// Returns the timeline that a past revision belongs to.
 fn timeline_of(mesh: &MeshState, revision: Revision) -> TimelineId {
     let timelines = mesh.mesh().map(|mesh| mesh.timelines.as_slice()).unwrap_or_default();
     let mut later = timelines.iter().rev();
@@ -240,7 +240,7 @@ fn timeline_of(mesh: &MeshState, revision: Revision) -> TimelineId {
     found.map_or_else(TimelineId::default, |timeline| timeline.id)
 }
 
-/// Waits for this node to reach a token's position, for as long as a node may be behind.
+/// Waits a limited time for this node to reach a token's position.
 ///
 /// # Errors
 /// `future`, `diverged` or `compacted`.
@@ -254,7 +254,7 @@ async fn reach(core: &Core, position: Position, deadline: Instant) -> Result<(),
             Ok(()) => return Ok(()),
             Err(error) => error,
         };
-        // A timeline that this node has not heard of yet looks like one that was cut off.
+        // A timeline that has not reached this node yet looks like one that was cut off.
         let may_come =
             matches!(error.code(), Code::Future | Code::Diverged) && position.revision > view.position().revision;
         if !may_come || !matches!(timeout_at(until, applied.changed()).await, Ok(Ok(()))) {

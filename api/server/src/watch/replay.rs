@@ -1,4 +1,4 @@
-//! What happened before a watch, from history.
+//! Replays past revisions from history for a watch.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -16,24 +16,24 @@ use crate::{
     },
 };
 
-/// How many revisions are taken from the store at once.
+/// Number of revisions read from the store per batch.
 const CHUNK: u64 = 256;
-/// How many revisions one read looks at, where the watch selects nothing of them.
-const LOOKED_AT_MAX: u64 = 4096;
-/// How many bytes of messages one read brings, about.
+/// Maximum number of revisions scanned per read, which bounds a read that matches nothing.
+const SCANNED_MAX: u64 = 4096;
+/// Approximate limit on the size of one read's messages, in bytes.
 const BYTES_MAX: usize = 512 * 1024;
 
 /// A batch of events read from history.
 pub(crate) struct HistoryBatch {
     pub(crate) events: VecDeque<Arc<Event>>,
-    /// Everything that the watch selects up to here is in `events`.
+    /// `events` has every matching message up to this position.
     pub(crate) upto: Position,
 }
 
-/// What comes after a position, or as much of it as is good at once: nothing where there is nothing yet.
+/// Returns the next batch of events after a position. It is empty if there are none yet.
 ///
 /// # Errors
-/// `compacted` and `diverged`: it cannot be gone on from there. Or history cannot be read.
+/// `compacted` or `diverged` if the watch cannot resume from there, or an error in reading history.
 pub(crate) async fn past(
     core: Arc<Core>,
     hub: Arc<Hub>,
@@ -53,13 +53,13 @@ pub(crate) async fn past(
             events: VecDeque::new(),
             upto: at,
         };
-        let (mut bytes, mut looked_at) = (0, 0);
-        while bytes < BYTES_MAX && looked_at < LOOKED_AT_MAX && !cancellation.is_over() {
+        let (mut bytes, mut scanned) = (0, 0);
+        while bytes < BYTES_MAX && scanned < SCANNED_MAX && !cancellation.is_over() {
             let units = read(&view, past.upto.revision)?;
             if units.is_empty() {
                 break;
             }
-            looked_at += CHUNK;
+            scanned += CHUNK;
             let more = selected(&feed, past.upto, units, &view);
             bytes += more.events.iter().map(|event| event.cost()).sum::<usize>();
             past.events.extend(more.events);
@@ -70,16 +70,16 @@ pub(crate) async fn past(
     core.history.read(&request_id, deadline, read).await
 }
 
-/// Whether a watch can go on from a position in a view.
+/// Checks that a watch can resume from a position in a view.
 ///
 /// # Errors
-/// `diverged`, `future` or `compacted`, which names the oldest position that can be gone on from.
+/// `diverged`, `future`, or `compacted` with the oldest available revision.
 pub(crate) fn check(at: Position, view: &View) -> Result<(), Error> {
-    let anew = "begin anew with a snapshot; what happened in between cannot be told";
+    let anew = "start again with a snapshot; the changes in between are not available";
     // Before the first revision there is no timeline.
     if at.revision > Revision(0) {
         cursor::check_replicated(at, view.state())?;
-        cursor::on_line(at, &view.state().mesh).map_err(|error| match error.code() {
+        cursor::check_on_history(at, &view.state().mesh).map_err(|error| match error.code() {
             Code::Diverged => error.hint(anew),
             _ => error,
         })?;
@@ -91,7 +91,7 @@ pub(crate) fn check(at: Position, view: &View) -> Result<(), Error> {
     Ok(())
 }
 
-/// The next revisions after one, up to the view's head.
+/// Reads the next chunk of revisions after `after`, up to the view's head.
 ///
 /// # Errors
 /// `compacted`, or history cannot be read.

@@ -1,4 +1,4 @@
-//! What the requests of watches ask for: one function for each of them.
+//! Parsers for watch requests, one per method.
 
 use prost_types::Duration as ProtoDuration;
 use proto::v1;
@@ -7,7 +7,7 @@ use statemachine::record::Kind;
 use super::subject::{Filters, KINDS, OPT_IN_KINDS, Selection, WatchOptions, records};
 use crate::{Error, read::filter};
 
-/// The selection of a request, its options that every watch has, and the settings of its [`crate::read::cursor::Filter`] as text.
+/// A request's selection, its common options, and the parameters of its [`crate::read::cursor::Filter`] as text.
 pub(super) type ParsedRequest = Result<(Selection, WatchOptions, Vec<String>), Error>;
 
 /// # Errors
@@ -16,13 +16,13 @@ pub(super) fn decode<M: proto::codec::Wire>(message: &[u8]) -> Result<M, Error> 
     proto::codec::request(bytes::Bytes::copy_from_slice(message)).map_err(|why| {
         Error::new(
             proto::codes::Code::InvalidArgument,
-            format!("the request does not decode: {why}"),
+            format!("cannot decode the request: {why}"),
         )
-        .hint("compare the contract that the client was built from")
+        .hint("check the version of the contract that the client was built from")
     })
 }
 
-pub(super) fn asked(token: String, snapshot: bool, progress: Option<ProtoDuration>) -> WatchOptions {
+pub(super) fn watch_options(token: String, snapshot: bool, progress: Option<ProtoDuration>) -> WatchOptions {
     WatchOptions {
         token,
         snapshot,
@@ -57,7 +57,7 @@ pub(super) fn all(request: v1::WatchRequest, level: u32) -> ParsedRequest {
     if wanted.is_empty() {
         wanted.extend(KINDS.iter().filter(|kind| !OPT_IN_KINDS.contains(kind)));
     }
-    // What has no labels, or belongs to no cluster, is not what is asked for.
+    // A selector matches only kinds with labels, and a cluster filter only kinds that belong to a cluster.
     if !selector.trim().is_empty() {
         wanted.retain(|kind| *kind == Kind::Peer);
     } else if !cluster.is_empty() {
@@ -71,7 +71,7 @@ pub(super) fn all(request: v1::WatchRequest, level: u32) -> ParsedRequest {
         ..Filters::default()
     };
     let selects = records(&wanted, filters);
-    Ok((selects, asked(token, snapshot, progress_interval), key))
+    Ok((selects, watch_options(token, snapshot, progress_interval), key))
 }
 
 pub(super) fn peers(request: v1::WatchPeersRequest, level: u32) -> ParsedRequest {
@@ -91,7 +91,7 @@ pub(super) fn peers(request: v1::WatchPeersRequest, level: u32) -> ParsedRequest
     };
     let selects = records(&[Kind::Peer], filters);
     let key = vec![status.to_string(), cluster, selector, wanted];
-    Ok((selects, asked(token, snapshot, progress_interval), key))
+    Ok((selects, watch_options(token, snapshot, progress_interval), key))
 }
 
 pub(super) fn operations(request: v1::WatchOperationsRequest) -> ParsedRequest {
@@ -110,7 +110,7 @@ pub(super) fn operations(request: v1::WatchOperationsRequest) -> ParsedRequest {
     };
     let selects = records(&[Kind::Operation], filters);
     let key = vec![state.to_string(), target, wanted];
-    Ok((selects, asked(token, snapshot, progress_interval), key))
+    Ok((selects, watch_options(token, snapshot, progress_interval), key))
 }
 
 pub(super) fn clusters(request: v1::WatchClustersRequest) -> ParsedRequest {
@@ -128,7 +128,7 @@ pub(super) fn clusters(request: v1::WatchClustersRequest) -> ParsedRequest {
     };
     let selects = records(&[Kind::Cluster], filters);
     let key = vec![state.to_string(), wanted];
-    Ok((selects, asked(token, snapshot, progress_interval), key))
+    Ok((selects, watch_options(token, snapshot, progress_interval), key))
 }
 
 pub(super) fn approvals(request: v1::WatchApprovalsRequest) -> ParsedRequest {
@@ -149,7 +149,7 @@ pub(super) fn approvals(request: v1::WatchApprovalsRequest) -> ParsedRequest {
     };
     let selects = records(&[Kind::Approval], filters);
     let key = vec![status.to_string(), target, requester, action, wanted];
-    Ok((selects, asked(token, snapshot, progress_interval), key))
+    Ok((selects, watch_options(token, snapshot, progress_interval), key))
 }
 
 pub(super) fn namespaces(request: v1::WatchNamespacesRequest) -> ParsedRequest {
@@ -167,7 +167,7 @@ pub(super) fn namespaces(request: v1::WatchNamespacesRequest) -> ParsedRequest {
     };
     let selects = records(&[Kind::Namespace], filters);
     let key = vec![phase.to_string(), wanted];
-    Ok((selects, asked(token, snapshot, progress_interval), key))
+    Ok((selects, watch_options(token, snapshot, progress_interval), key))
 }
 
 pub(super) fn shards(request: v1::WatchShardsRequest) -> ParsedRequest {
@@ -193,7 +193,7 @@ pub(super) fn shards(request: v1::WatchShardsRequest) -> ParsedRequest {
     let mut key = vec![namespace, owner, status.to_string(), peer, number];
     // Added only if set, so that tokens of earlier releases stay valid.
     key.extend(follow_endpoints.then(|| "endpoints".to_owned()));
-    Ok((selects, asked(token, snapshot, progress_interval), key))
+    Ok((selects, watch_options(token, snapshot, progress_interval), key))
 }
 
 pub(super) fn plans(request: v1::WatchRebalancePlansRequest) -> ParsedRequest {
@@ -211,7 +211,7 @@ pub(super) fn plans(request: v1::WatchRebalancePlansRequest) -> ParsedRequest {
     };
     let selects = records(&[Kind::Plan], filters);
     let key = vec![state.to_string(), id];
-    Ok((selects, asked(token, snapshot, progress_interval), key))
+    Ok((selects, watch_options(token, snapshot, progress_interval), key))
 }
 
 pub(super) fn rebalancer(request: v1::WatchRebalancerRequest) -> ParsedRequest {
@@ -221,7 +221,7 @@ pub(super) fn rebalancer(request: v1::WatchRebalancerRequest) -> ParsedRequest {
         progress_interval,
     } = request;
     let selects = records(&[Kind::Rebalancer], Filters::default());
-    Ok((selects, asked(token, snapshot, progress_interval), Vec::new()))
+    Ok((selects, watch_options(token, snapshot, progress_interval), Vec::new()))
 }
 
 pub(super) fn audit(request: v1::WatchAuditRequest) -> ParsedRequest {
@@ -256,7 +256,7 @@ pub(super) fn audit(request: v1::WatchAuditRequest) -> ParsedRequest {
     let canonical = include_canonical;
     Ok((
         Selection::Trail { trail, canonical },
-        asked(token, snapshot, progress_interval),
+        watch_options(token, snapshot, progress_interval),
         key,
     ))
 }

@@ -1,4 +1,4 @@
-//! What there is when a watch begins, in pieces.
+//! The initial snapshot of a watch, sent in chunks.
 
 use std::sync::Arc;
 
@@ -15,12 +15,12 @@ use super::{
 };
 use crate::wire::convert;
 
-/// The most records of a piece.
-const PIECE_ITEMS_MAX: usize = 500;
-/// About how many bytes a piece has.
-const PIECE_BYTES: usize = 256 * 1024;
+/// Maximum number of records per chunk.
+const CHUNK_ITEMS_MAX: usize = 500;
+/// Approximate size of a chunk, in bytes.
+const CHUNK_BYTES: usize = 256 * 1024;
 
-/// A snapshot that is being sent: the state at one revision, and where in it the next piece begins.
+/// A snapshot in progress: the state at one revision, and the start of the next chunk.
 pub(crate) struct Snapshot {
     mesh: MeshState,
     place: SnapshotCursor,
@@ -40,7 +40,7 @@ enum SnapshotCursor {
 }
 
 impl SnapshotCursor {
-    /// The beginning of the first kind from `KINDS[from]` on that is asked for.
+    /// Returns the start of the first requested kind from `KINDS[from]` on.
     fn of(subject: &Subject, from: usize) -> Self {
         let wanted = KINDS.iter().skip(from).find(|kind| subject.kinds().contains(kind));
         match wanted {
@@ -67,16 +67,16 @@ impl SnapshotCursor {
     }
 }
 
-/// The records of a piece.
-struct Piece {
+/// The records of one chunk.
+struct Chunk {
     items: Vec<v1::audit_record::Record>,
     bytes: usize,
     /// The source of the mesh epoch and the endpoints that shards are shown with.
     mesh: MeshState,
 }
 
-impl Piece {
-    /// Adds a record where it is selected; true where the piece is full.
+impl Chunk {
+    /// Adds a record if it is selected. Returns true if the chunk is full.
     fn add(&mut self, subject: &Subject, record: &Record) -> bool {
         if subject.selects(record)
             && let Some(mut shown) = api_records::record(record)
@@ -92,10 +92,10 @@ impl Piece {
             self.bytes += shown.encoded_len();
             self.items.push(shown);
         }
-        self.items.len() >= PIECE_ITEMS_MAX || self.bytes >= PIECE_BYTES
+        self.items.len() >= CHUNK_ITEMS_MAX || self.bytes >= CHUNK_BYTES
     }
 
-    /// Adds records until the piece is full. Returns the record that filled it, if one did.
+    /// Adds records until the chunk is full. Returns the record that filled it, if one did.
     fn add_all<'a, T>(
         &mut self,
         subject: &Subject,
@@ -116,14 +116,14 @@ impl Snapshot {
         self.mesh.position()
     }
 
-    /// The next piece, and whether it is the last.
+    /// Returns the next chunk, and true if it is the last.
     pub(crate) fn next(&mut self, subject: &Subject, mesh: &statemachine::MeshId) -> (Event, bool) {
-        let mut piece = Piece {
+        let mut chunk = Chunk {
             items: Vec::new(),
             bytes: 0,
             mesh: self.mesh.clone(),
         };
-        while !self.fill(subject, &mut piece) {}
+        while !self.fill(subject, &mut chunk) {}
         let last = matches!(self.place, SnapshotCursor::End);
         let position = self.position();
         let token = if last {
@@ -132,7 +132,7 @@ impl Snapshot {
             String::new()
         };
         let snapshot = v1::watch_message::Snapshot {
-            items: piece.items,
+            items: chunk.items,
             last,
         };
         let bytes = frames::grpc(&v1::WatchMessage {
@@ -143,55 +143,55 @@ impl Snapshot {
         (Event::new(position, bytes), last)
     }
 
-    /// Adds records of the kind that is next; true where the piece is full.
-    fn fill(&mut self, subject: &Subject, piece: &mut Piece) -> bool {
+    /// Adds records of the current kind. Returns true if the chunk is full or the snapshot is complete.
+    fn fill(&mut self, subject: &Subject, chunk: &mut Chunk) -> bool {
         let mesh = &self.mesh;
-        // Where to go on within the kind, where the piece is full before its end.
+        // `rest` is the place to continue within the kind, if the chunk filled up.
         let (kind, rest) = match &self.place {
             SnapshotCursor::Clusters(from) => {
-                let last = piece.add_all(subject, mesh.clusters_after(from.as_ref()), Record::Cluster);
+                let last = chunk.add_all(subject, mesh.clusters_after(from.as_ref()), Record::Cluster);
                 let rest = last.map(|last| SnapshotCursor::Clusters(Some(last.id.clone())));
                 (Kind::Cluster, rest)
             }
             SnapshotCursor::Config => {
                 if let Some(record) = mesh.record(Kind::Config, Config::ID) {
-                    piece.add(subject, &record);
+                    chunk.add(subject, &record);
                 }
                 (Kind::Config, None)
             }
             SnapshotCursor::Peers(from) => {
-                let last = piece.add_all(subject, mesh.peers_after(from.as_ref()), Record::Peer);
+                let last = chunk.add_all(subject, mesh.peers_after(from.as_ref()), Record::Peer);
                 let rest = last.map(|last| SnapshotCursor::Peers(Some(last.id.clone())));
                 (Kind::Peer, rest)
             }
             SnapshotCursor::Operations(from) => {
-                let last = piece.add_all(subject, mesh.operations_before(from.as_ref()), Record::Operation);
+                let last = chunk.add_all(subject, mesh.operations_before(from.as_ref()), Record::Operation);
                 let rest = last.map(|last| SnapshotCursor::Operations(Some(last.id.clone())));
                 (Kind::Operation, rest)
             }
             SnapshotCursor::Approvals(from) => {
-                let last = piece.add_all(subject, mesh.approvals_before(from.as_ref()), Record::Approval);
+                let last = chunk.add_all(subject, mesh.approvals_before(from.as_ref()), Record::Approval);
                 let rest = last.map(|last| SnapshotCursor::Approvals(Some(last.id.clone())));
                 (Kind::Approval, rest)
             }
             SnapshotCursor::Namespaces(from) => {
-                let last = piece.add_all(subject, mesh.namespaces_after(from.as_ref()), Record::Namespace);
+                let last = chunk.add_all(subject, mesh.namespaces_after(from.as_ref()), Record::Namespace);
                 let rest = last.map(|last| SnapshotCursor::Namespaces(Some(last.id.clone())));
                 (Kind::Namespace, rest)
             }
             SnapshotCursor::Shards(from) => {
-                let last = piece.add_all(subject, mesh.shards_after(from.as_ref()), Record::Shard);
+                let last = chunk.add_all(subject, mesh.shards_after(from.as_ref()), Record::Shard);
                 let rest = last.map(|last| SnapshotCursor::Shards(Some(last.id.clone())));
                 (Kind::Shard, rest)
             }
             SnapshotCursor::Plans(from) => {
-                let last = piece.add_all(subject, mesh.plans_before(from.as_ref()), Record::Plan);
+                let last = chunk.add_all(subject, mesh.plans_before(from.as_ref()), Record::Plan);
                 let rest = last.map(|last| SnapshotCursor::Plans(Some(last.id.clone())));
                 (Kind::Plan, rest)
             }
             SnapshotCursor::Rebalancer => {
                 if let Some(record) = mesh.record(Kind::Rebalancer, Rebalancer::ID) {
-                    piece.add(subject, &record);
+                    chunk.add(subject, &record);
                 }
                 (Kind::Rebalancer, None)
             }

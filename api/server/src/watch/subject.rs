@@ -1,4 +1,4 @@
-//! What a watch is about: which records or audit entries it selects, and the messages that they become.
+//! The subject of a watch: the records or audit entries that it selects, and their conversion to messages.
 
 use prost_types::Duration as ProtoDuration;
 use proto::{methods::Method, v1};
@@ -8,7 +8,7 @@ use super::{
     confinement::Confinement,
     endpoints,
     frames::{self, Event},
-    request::{self, asked, decode},
+    request::{self, watch_options, decode},
 };
 use crate::{
     Error,
@@ -43,13 +43,13 @@ pub(crate) struct WatchOptions {
     pub(crate) progress: Option<ProtoDuration>,
 }
 
-/// What a watch is about. Watches of equal subjects see the same messages.
+/// The selection of a watch. Watches with equal subjects receive the same messages.
 #[derive(Debug)]
 pub(crate) struct Subject {
     pub(crate) method: &'static Method,
-    /// Everything that selects, in text: what tells subjects apart.
+    /// The method and all filter parameters as text, which identify the subject.
     pub(crate) key: Vec<String>,
-    /// What its tokens are good for.
+    /// The filter that its tokens are bound to.
     pub(crate) filter: Filter,
     selects: Selection,
     pub(super) confinement: Option<Confinement>,
@@ -57,13 +57,13 @@ pub(crate) struct Subject {
 
 #[derive(Debug)]
 pub(super) enum Selection {
-    /// Records of these kinds that all of the rest selects.
+    /// Records of these kinds that match the filters.
     Records { kinds: Vec<Kind>, filters: Box<Filters> },
     /// Entries of the audit trail.
     Trail { trail: filter::Trail, canonical: bool },
 }
 
-/// What selects among records, kind by kind. The default selects all.
+/// The filters for each kind of record. The default selects all.
 #[derive(Debug, Default)]
 pub(super) struct Filters {
     pub(super) id: String,
@@ -80,7 +80,7 @@ pub(super) struct Filters {
     pub(super) cluster: String,
 }
 
-/// What a request asks to be selected of records of some kinds.
+/// Builds a selection of records of the given kinds.
 pub(super) fn records(kinds: &[Kind], mut filters: Filters) -> Selection {
     // The ids of all watched kinds are lower case.
     filters.id = filters.id.trim().to_ascii_lowercase();
@@ -92,12 +92,12 @@ pub(super) fn records(kinds: &[Kind], mut filters: Filters) -> Selection {
 }
 
 impl Subject {
-    /// Reads the request of a watch, in a mesh of this feature level.
+    /// Parses a watch request. The selector syntax depends on the feature `level`.
     ///
     /// # Errors
     /// `invalid_argument`.
     pub(crate) fn read(method: &'static Method, message: &[u8], level: u32) -> Result<(Self, WatchOptions), Error> {
-        let (selects, asked, key) = match method.name.as_str() {
+        let (selects, watch_options, key) = match method.name.as_str() {
             "Watch" => request::all(decode(message)?, level)?,
             "WatchPeers" => request::peers(decode(message)?, level)?,
             "WatchOperations" => request::operations(decode(message)?)?,
@@ -110,7 +110,7 @@ impl Subject {
                 } = decode(message)?;
                 (
                     records(&[Kind::Config], Filters::default()),
-                    asked(token, snapshot, progress_interval),
+                    watch_options(token, snapshot, progress_interval),
                     Vec::new(),
                 )
             }
@@ -120,7 +120,7 @@ impl Subject {
             "WatchRebalancePlans" => request::plans(decode(message)?)?,
             "WatchRebalancer" => request::rebalancer(decode(message)?)?,
             "WatchAudit" => request::audit(decode(message)?)?,
-            other => return Err(Error::internal(format!("nothing is known of the watch {other}"))),
+            other => return Err(Error::internal(format!("unknown watch method {other}"))),
         };
         let settings: Vec<&str> = key.iter().map(String::as_str).collect();
         let filter = Filter::new(&method.name, &settings);
@@ -131,7 +131,7 @@ impl Subject {
             selects,
             confinement: None,
         };
-        Ok((subject, asked))
+        Ok((subject, watch_options))
     }
 
     /// Restricts the selection, and leaves the actor, target, reason, ticket and request id out of units.
@@ -141,18 +141,18 @@ impl Subject {
         self.confinement = Some(confinement);
     }
 
-    /// The token that says that everything up to a position was sent.
+    /// Returns the token that resumes after a position.
     pub(crate) fn token(&self, mesh: &MeshId, position: Position) -> String {
         let last = String::new();
         Cursor { position, last }.encode(mesh, self.filter)
     }
 
-    /// Whether the watch is about the audit trail.
+    /// Returns true for a watch of the audit trail.
     pub(crate) fn is_audit(&self) -> bool {
         matches!(self.selects, Selection::Trail { .. })
     }
 
-    /// The kinds of record that a snapshot has to look through.
+    /// Returns the kinds of record that a snapshot must scan.
     pub(crate) fn kinds(&self) -> &[Kind] {
         match &self.selects {
             Selection::Records { kinds, .. } => kinds,
@@ -160,12 +160,12 @@ impl Subject {
         }
     }
 
-    /// Returns true for a watch of shards alone. Other watches show records exactly as the audit trail does.
+    /// Returns true for a watch of shards only. Other watches show records exactly as the audit trail does.
     pub(crate) fn shows_endpoints(&self) -> bool {
         self.kinds() == [Kind::Shard]
     }
 
-    /// Whether a record is one of those watched.
+    /// Returns true if the watch selects the record.
     pub(crate) fn selects(&self, record: &Record) -> bool {
         let Selection::Records { kinds, filters } = &self.selects else {
             return false;
@@ -214,8 +214,8 @@ impl Subject {
         }
     }
 
-    /// What the watch is told of a revision; none where it selects nothing of it. `previous` is the audit chain's hash
-    /// before it. `current` is the state at that revision or a later one.
+    /// Returns the message for a revision, or `None` if the watch selects nothing in it. `previous` is the audit
+    /// chain's hash before it. `current` is the state at that revision or a later one.
     pub(crate) fn event(
         &self,
         recorded: &Recorded,
@@ -271,7 +271,7 @@ impl Subject {
         Some(Event::new(position, bytes))
     }
 
-    /// That everything up to a position was sent.
+    /// Builds the progress message for a position.
     pub(crate) fn progress(&self, position: Position, epoch: Option<Epoch>, mesh: &MeshId) -> Event {
         let (token, revision) = (self.token(mesh, position), position.revision.0);
         let progress = v1::watch_message::Progress {
@@ -293,7 +293,7 @@ impl Subject {
         Event::new(position, bytes)
     }
 
-    /// The first message.
+    /// Builds the first message.
     pub(crate) fn begun(&self, begun: v1::watch_message::Begun, position: Position, token: String) -> Event {
         let revision = position.revision.0;
         let bytes = if self.is_audit() {

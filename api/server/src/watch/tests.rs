@@ -99,7 +99,7 @@ fn decoded(event: &Event, subject: &Subject) -> v1::WatchMessage {
 }
 
 #[test]
-fn changes_are_told_as_the_filter_sees_them() {
+fn change_type_is_relative_to_the_filter() {
     use v1::watch_message::change::Type;
     let request = v1::WatchPeersRequest {
         selector: "zone=b".into(),
@@ -133,7 +133,7 @@ fn changes_are_told_as_the_filter_sees_them() {
     ] {
         assert_eq!(told(before.clone(), after.clone()), expected, "{before:?} {after:?}");
     }
-    // What is selected of a revision is one message.
+    // All matching changes of a revision are in one message.
     let both = applied(
         6,
         vec![
@@ -150,7 +150,7 @@ fn changes_are_told_as_the_filter_sees_them() {
     };
     let ids: Vec<_> = unit.changes.iter().map(|change| change.id.as_str()).collect();
     assert_eq!(ids, ["p", "r"]);
-    // What was rejected changes nothing, and is in the trail all the same.
+    // A rejected command changes nothing, but appears in the audit trail.
     let rejected = recorded(7, Outcome::Rejected(Rejection::MeshNotInitialized));
     assert!(
         zone_b
@@ -175,64 +175,64 @@ fn push(feed: &Feed, revision: u64) {
     feed.push(&applied(revision, change), Hash::default(), &MeshState::default());
 }
 
-fn next(feed: &Feed, key: usize, breaks: u64, revision: u64) -> FeedPoll {
+fn next(feed: &Feed, key: usize, resets: u64, revision: u64) -> FeedPoll {
     let due = Instant::now() + Duration::from_secs(60);
-    feed.next(key, breaks, at(revision), due, &Context::from_waker(Waker::noop()))
+    feed.next(key, resets, at(revision), due, &Context::from_waker(Waker::noop()))
 }
 
 #[tokio::test]
-async fn a_feed_keeps_what_somebody_still_needs() {
+async fn feed_keeps_messages_until_all_watchers_have_them() {
     let feed = feed(1 << 20);
-    let ((slow, breaks), (quick, _)) = (feed.enter(Revision(1)), feed.enter(Revision(1)));
+    let ((slow, resets), (quick, _)) = (feed.enter(Revision(1)), feed.enter(Revision(1)));
     for revision in 2..=4 {
         push(&feed, revision);
     }
     for revision in 1..4 {
-        let found = next(&feed, quick, breaks, revision);
+        let found = next(&feed, quick, resets, revision);
         assert!(matches!(found, FeedPoll::Event(event, _) if event.position == at(revision + 1)));
     }
-    assert!(matches!(next(&feed, quick, breaks, 4), FeedPoll::Idle(head) if head == at(4)));
+    assert!(matches!(next(&feed, quick, resets, 4), FeedPoll::Idle(head) if head == at(4)));
     assert_eq!(feed.tick(Instant::now(), false), Some(3));
-    assert!(matches!(next(&feed, slow, breaks, 1), FeedPoll::Event(event, 3) if event.position == at(2)));
+    assert!(matches!(next(&feed, slow, resets, 1), FeedPoll::Event(event, 3) if event.position == at(2)));
     feed.leave(slow);
     feed.tick(Instant::now(), false);
-    // Gone: nobody who is here needs it. Who comes later reads history.
-    let (late, breaks) = feed.enter(Revision(1));
-    assert!(matches!(next(&feed, late, breaks, 1), FeedPoll::Behind));
-    assert!(matches!(next(&feed, late, breaks, 4), FeedPoll::Idle(_)));
-    // Who is ahead of the feed, having read history, gets nothing twice.
+    // No registered watcher needs the messages, so they are dropped. A later watcher reads history.
+    let (late, resets) = feed.enter(Revision(1));
+    assert!(matches!(next(&feed, late, resets, 1), FeedPoll::Behind));
+    assert!(matches!(next(&feed, late, resets, 4), FeedPoll::Idle(_)));
+    // A watcher that has read history ahead of the feed gets no duplicates.
     push(&feed, 5);
-    assert!(matches!(next(&feed, late, breaks, 5), FeedPoll::Idle(_)));
+    assert!(matches!(next(&feed, late, resets, 5), FeedPoll::Idle(_)));
 }
 
 #[tokio::test]
-async fn what_is_over_the_budget_is_read_from_history() {
+async fn messages_over_the_budget_are_read_from_history() {
     let feed = feed(1);
-    let (key, breaks) = feed.enter(Revision(1));
+    let (key, resets) = feed.enter(Revision(1));
     push(&feed, 2);
     push(&feed, 3);
-    assert!(matches!(next(&feed, key, breaks, 1), FeedPoll::Behind));
-    assert!(matches!(next(&feed, key, breaks, 2), FeedPoll::Event(event, 1) if event.position == at(3)));
+    assert!(matches!(next(&feed, key, resets, 1), FeedPoll::Behind));
+    assert!(matches!(next(&feed, key, resets, 2), FeedPoll::Event(event, 1) if event.position == at(3)));
 }
 
 #[tokio::test]
-async fn a_leap_sends_everybody_to_history() {
+async fn feed_reset_sends_all_watchers_to_history() {
     let feed = feed(1 << 20);
-    let (key, breaks) = feed.enter(Revision(1));
+    let (key, resets) = feed.enter(Revision(1));
     push(&feed, 2);
-    feed.leap(at(9));
-    // Also who is behind nothing by number: the line may be another one.
+    feed.reset_to(at(9));
+    // Even a watcher at or beyond the head revision, because it may be on another timeline.
     for revision in [1, 9, 12] {
         assert!(
-            matches!(next(&feed, key, breaks, revision), FeedPoll::Behind),
+            matches!(next(&feed, key, resets, revision), FeedPoll::Behind),
             "{revision}"
         );
     }
-    assert!(matches!(next(&feed, key, feed.breaks(), 9), FeedPoll::Idle(_)));
+    assert!(matches!(next(&feed, key, feed.resets(), 9), FeedPoll::Idle(_)));
 }
 
 #[test]
-fn progress_names_where_to_go_on() {
+fn progress_message_carries_a_resume_token() {
     let feed = feed(1 << 20);
     let message = decoded(&feed.progress(at(1), None), &feed.subject);
     assert_eq!(message.revision, 1);
@@ -240,8 +240,8 @@ fn progress_names_where_to_go_on() {
     assert_eq!(cursor.position, at(1));
 }
 
-/// Tokens that nodes of the first release made for watches without filters and with all of them, at revision 42 of timeline 7.
-/// Nodes of two releases take each other's tokens, so none of these ever changes.
+/// Tokens from the first release at revision 42 of timeline 7, for watches with no filters and with all filters. They
+/// must never change, because nodes of different releases accept each other's tokens.
 #[test]
 fn tokens_are_those_of_the_first_release() {
     const MESH_AND_POSITION: &str = "AQEY6Q6KMkabAAAAAAAAAAAAAAAAAAAABwAAAAAAAAAq";

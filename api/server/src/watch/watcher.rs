@@ -1,4 +1,5 @@
-//! One watch: the body of its answer. It holds where it is; what it sends is shared with all who watch the same.
+//! The response body of one watch. It holds only its position; messages are shared with all watches of the same
+//! subject.
 
 use std::{
     collections::VecDeque,
@@ -38,7 +39,7 @@ use crate::{
 /// Result of polling the body of a watch.
 type FramePoll = Poll<Option<Result<Frame<Bytes>, Status>>>;
 
-/// How often reading on may bring nothing before something is wrong.
+/// Maximum number of consecutive history reads without progress before the watch fails.
 const EMPTY_MAX: u32 = 3;
 
 /// The client of a watch, with its wire format, deadline and permit.
@@ -46,7 +47,7 @@ pub(crate) struct Subscriber {
     pub(crate) call: Arc<Call>,
     pub(crate) address: SocketAddr,
     pub(crate) wire: Wire,
-    /// How often there is a progress message at least.
+    /// Maximum interval between progress messages.
     pub(crate) interval: Duration,
     pub(crate) ends: Instant,
     pub(crate) _permit: Permit,
@@ -58,7 +59,7 @@ pub(crate) struct WatchStart {
     pub(crate) at: Position,
     pub(crate) begun: Event,
     pub(crate) snapshot: Option<Snapshot>,
-    /// When the first progress message is due.
+    /// The time at which the first progress message is due.
     pub(crate) progress_at: Instant,
 }
 
@@ -68,25 +69,25 @@ pub(crate) struct Watcher {
     hub: Arc<Hub>,
     feed: Arc<Feed>,
     caller: Subscriber,
-    /// Its place in the feed, and how often the feed has left its line as far as this watch has seen.
+    /// Its key in the feed, and the number of feed resets that it has seen.
     key: usize,
-    breaks: u64,
+    resets: u64,
     /// Everything up to here was sent.
     at: Position,
     stage: Stage,
-    /// Whether it can be gone on from `at`: not before a snapshot is whole.
-    whole: bool,
-    /// Whether it has caught up once.
+    /// True if the watch can resume from `at`, which requires a complete snapshot.
+    is_resumable: bool,
+    /// True once the watch has caught up.
     live: bool,
     empty: u32,
     progress_at: Instant,
-    /// When the last message was handed out, until the next one is asked for and is not there.
-    handed: Option<Instant>,
-    /// Resolves once the certificate does not count any more that the connection began with.
+    /// The time at which the last message was sent. Cleared when the client polls and none is waiting.
+    last_sent: Option<Instant>,
+    /// Resolves when the connection's client certificate is no longer trusted.
     withdrawn: Option<BoxFuture<'static, ()>>,
     began: Instant,
     messages: u64,
-    over: Option<&'static str>,
+    end_code: Option<&'static str>,
 }
 
 enum Stage {
@@ -94,7 +95,7 @@ enum Stage {
     Snapshot(Box<Snapshot>),
     /// Reading history.
     Reading(BoxFuture<'static, Result<HistoryBatch, Error>>),
-    /// What was read of it.
+    /// Sending a batch that was read from history.
     HistoryBatch(VecDeque<Arc<Event>>, Position),
     Live,
 }
@@ -113,7 +114,7 @@ impl Watcher {
             snapshot,
             progress_at,
         } = beginning;
-        let (key, breaks) = feed.enter(at.revision);
+        let (key, resets) = feed.enter(at.revision);
         let standing = caller.call.standing.clone();
         let withdrawn =
             standing.map(|standing| -> BoxFuture<'static, ()> { Box::pin(async move { standing.withdrawn().await }) });
@@ -123,50 +124,50 @@ impl Watcher {
             feed,
             caller,
             key,
-            breaks,
+            resets,
             at,
-            whole: snapshot.is_none(),
+            is_resumable: snapshot.is_none(),
             stage: Stage::Begun(Box::new((begun, snapshot))),
             live: false,
             empty: 0,
             progress_at,
-            handed: None,
+            last_sent: None,
             withdrawn,
             began: Instant::now(),
             messages: 0,
-            over: None,
+            end_code: None,
         }
     }
 
-    /// Why the watch ends now, if it does.
-    fn ended(&self, now: Instant) -> Result<(), Error> {
+    /// Returns the error that ends the watch, if it must end now.
+    fn check_open(&self, now: Instant) -> Result<(), Error> {
         if self.core.stop.is_cancelled() {
-            return Err(Error::new(Code::Unavailable, "this node is stopping").hint("go on at another node"));
+            return Err(Error::new(Code::Unavailable, "this node is stopping").hint("resume on another node"));
         }
         self.core.check_serves()?;
         // A stale snapshot that the client asked for is sent to its end.
-        if self.whole {
+        if self.is_resumable {
             self.hub.contact.verdict(self.began)?;
         }
         self.core.check_not_revoked(&self.caller.call.principal)?;
         if self.caller.call.standing.as_ref().is_some_and(Standing::is_withdrawn) {
-            return Err(self.disowned());
+            return Err(self.untrusted_error());
         }
         let expires = self.caller.call.principal.expires_s;
         if expires.is_some_and(|end| end <= self.core.clock.wall_ms() / 1000) {
             return Err(
                 Error::new(Code::CredentialExpired, "the credential of this watch has expired")
-                    .hint("get a new one and go on with the token"),
+                    .hint("get a new one and resume with the token"),
             );
         }
         if now >= self.caller.ends {
-            return Err(Error::new(Code::DeadlineExceeded, "the stream's time is over").hint("go on with the token"));
+            return Err(Error::new(Code::DeadlineExceeded, "the stream's deadline has passed").hint("resume with the token"));
         }
         let patience = Duration::from_millis(self.core.config.deadlines.watch_stall_ms);
-        match self.handed {
-            Some(handed) if now.saturating_duration_since(handed) > patience => {
-                let measured = format!("{} ms", now.saturating_duration_since(handed).as_millis());
-                let detail = "this watch took nothing for too long while there was something for it";
+        match self.last_sent {
+            Some(last_sent) if now.saturating_duration_since(last_sent) > patience => {
+                let measured = format!("{} ms", now.saturating_duration_since(last_sent).as_millis());
+                let detail = "the client did not read this watch's pending messages for too long";
                 Err(too_slow(detail, measured, format!("{} ms", patience.as_millis())))
             }
             _ => Ok(()),
@@ -180,28 +181,28 @@ impl Watcher {
         };
         let checked = confinement.check_current(&self.core.handle.view().state().mesh);
         // The message is dropped, so the error must not offer its position as a resume token.
-        self.whole &= checked.is_ok();
+        self.is_resumable &= checked.is_ok();
         checked
     }
 
-    /// The authority of the connection's certificate was dropped, and the connection with it.
-    fn disowned(&self) -> Error {
+    /// Returns the error for a connection that closes because its certificate's CA was removed.
+    fn untrusted_error(&self) -> Error {
         match self.caller.call.principal.proof {
             Proof::Certificate => Error::new(
                 Code::CredentialExpired,
                 "the authority of this watch's certificate is not trusted here any more",
             )
-            .hint("get a certificate from a current authority, and go on with the token"),
+            .hint("get a certificate from a current authority, and resume with the token"),
             Proof::Jwt | Proof::Session | Proof::PeerSecret | Proof::Loopback => Error::new(
                 Code::Unavailable,
                 "the connection is closed: the authority of its certificate is not trusted here any more",
             )
-            .hint("connect without it, or with one from a current authority, and go on with the token"),
+            .hint("connect without it, or with one from a current authority, and resume with the token"),
         }
     }
 
-    /// Refuses to go on with a watch that once had caught up and has fallen too far behind.
-    fn keeps_up(&self, lag: u64) -> Result<(), Error> {
+    /// Fails if a watch that had caught up has fallen too far behind.
+    fn check_lag(&self, lag: u64) -> Result<(), Error> {
         let most = self.core.config.limits.watch_lag_revisions_max;
         if self.live && lag > most {
             let detail = "this watch has fallen too far behind";
@@ -214,7 +215,7 @@ impl Watcher {
         Ok(())
     }
 
-    /// When the watch has to be looked at in any case.
+    /// Returns the time by which the watch must be polled again.
     fn due(&self, now: Instant) -> Instant {
         let mut due = self.progress_at.min(self.caller.ends);
         if let Some(end_s) = self.caller.call.principal.expires_s {
@@ -236,19 +237,19 @@ impl Watcher {
             .progress(self.at, mesh.topology().and(timeline).map(|timeline| timeline.epoch))
     }
 
-    fn hand(&mut self, event: &Event, now: Instant) -> FramePoll {
+    fn send_event(&mut self, event: &Event, now: Instant) -> FramePoll {
         let bytes = event.on(self.caller.wire, &self.feed.subject.method.output);
-        self.handed = Some(now);
+        self.last_sent = Some(now);
         self.progress_at = now + self.caller.interval;
         Poll::Ready(Some(Ok(Frame::data(bytes))))
     }
 
-    /// Hands out what happened at a revision.
-    fn happened(&mut self, event: &Event, now: Instant) -> FramePoll {
+    /// Sends the event of one revision, and advances the position.
+    fn send_change(&mut self, event: &Event, now: Instant) -> FramePoll {
         self.at = event.position;
         self.messages += 1;
         self.feed.sent.inc();
-        self.hand(event, now)
+        self.send_event(event, now)
     }
 
     fn poll_next(&mut self, now: Instant, cx: &mut Context<'_>) -> Result<FramePoll, Error> {
@@ -259,17 +260,17 @@ impl Watcher {
                 Stage::Snapshot(snapshot) => {
                     let (piece, last) = snapshot.next(&self.feed.subject, &self.feed.mesh);
                     if last {
-                        self.whole = true;
+                        self.is_resumable = true;
                         self.stage = Stage::Live;
                     }
-                    return Ok(self.hand(&piece, now));
+                    return Ok(self.send_event(&piece, now));
                 }
                 Stage::Reading(read) => match read.as_mut().poll(cx) {
                     Poll::Ready(past) => {
                         let HistoryBatch { events, upto } = past?;
                         self.empty = if upto == self.at { self.empty + 1 } else { 0 };
                         if self.empty > EMPTY_MAX {
-                            return Err(Error::internal("history does not go on where it should"));
+                            return Err(Error::internal("reading history made no progress"));
                         }
                         self.stage = Stage::HistoryBatch(events, upto);
                     }
@@ -280,24 +281,24 @@ impl Watcher {
                 },
                 Stage::HistoryBatch(events, upto) => {
                     if let Some(event) = events.pop_front() {
-                        return Ok(self.happened(&event, now));
+                        return Ok(self.send_change(&event, now));
                     }
                     self.at = *upto;
                     self.stage = Stage::Live;
-                    self.keeps_up(self.feed.lag(self.at.revision))?;
+                    self.check_lag(self.feed.lag(self.at.revision))?;
                     if now >= self.progress_at {
                         let progress = self.progress();
-                        return Ok(self.hand(&progress, now));
+                        return Ok(self.send_event(&progress, now));
                     }
                 }
-                Stage::Live => match self.feed.next(self.key, self.breaks, self.at, due, cx) {
+                Stage::Live => match self.feed.next(self.key, self.resets, self.at, due, cx) {
                     FeedPoll::Event(event, lag) => {
-                        self.keeps_up(lag)?;
-                        return Ok(self.happened(&event, now));
+                        self.check_lag(lag)?;
+                        return Ok(self.send_change(&event, now));
                     }
                     FeedPoll::Behind => {
-                        self.keeps_up(self.feed.lag(self.at.revision))?;
-                        self.breaks = self.feed.breaks();
+                        self.check_lag(self.feed.lag(self.at.revision))?;
+                        self.resets = self.feed.resets();
                         let (core, hub, feed) = (Arc::clone(&self.core), Arc::clone(&self.hub), Arc::clone(&self.feed));
                         let request_id = self.caller.call.request_id.clone();
                         self.stage = Stage::Reading(Box::pin(replay::past(core, hub, feed, self.at, request_id)));
@@ -311,7 +312,7 @@ impl Watcher {
                             return Ok(Poll::Pending);
                         }
                         let progress = self.progress();
-                        return Ok(self.hand(&progress, now));
+                        return Ok(self.send_event(&progress, now));
                     }
                 },
             }
@@ -327,7 +328,7 @@ impl Watcher {
             self.stage = Stage::Snapshot(Box::new(snapshot));
         }
         let bytes = begun.on(self.caller.wire, &self.feed.subject.method.output);
-        self.handed = Some(now);
+        self.last_sent = Some(now);
         Poll::Ready(Some(Ok(Frame::data(match self.caller.wire {
             Wire::Grpc => bytes,
             Wire::Sse => {
@@ -338,10 +339,10 @@ impl Watcher {
         }))))
     }
 
-    /// The last thing that the client hears: why, and where to go on.
+    /// Builds the final frame, with the error and the resume token.
     fn end(&mut self, error: Error) -> Frame<Bytes> {
-        self.over = Some(error.code().as_str());
-        let error = match self.whole {
+        self.end_code = Some(error.code().as_str());
+        let error = match self.is_resumable {
             true => error.with(|problem| problem.token = self.feed.subject.token(&self.feed.mesh, self.at)),
             false => error,
         };
@@ -360,7 +361,7 @@ impl Watcher {
 fn too_slow(detail: &str, measured: String, limit: String) -> Error {
     Error::new(Code::WatchTooSlow, detail)
         .with(|problem| (problem.measured, problem.limit) = (measured, limit))
-        .hint("go on with the token, and read faster or watch less")
+        .hint("resume with the token, and read faster or use a narrower filter")
 }
 
 impl Body for Watcher {
@@ -369,18 +370,18 @@ impl Body for Watcher {
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> FramePoll {
         let this = self.get_mut();
-        if this.over.is_some() {
+        if this.end_code.is_some() {
             return Poll::Ready(None);
         }
         let now = Instant::now();
-        let polled = this.ended(now).and_then(|()| this.poll_next(now, cx));
+        let polled = this.check_open(now).and_then(|()| this.poll_next(now, cx));
         match polled.and_then(|frame| this.check_confinement().map(|()| frame)) {
             Ok(Poll::Pending) => {
-                this.handed = None;
-                // Whoever withdraws it wakes this watch by being waited for.
+                this.last_sent = None;
+                // Polling registers the waker, so that withdrawing the certificate wakes this watch.
                 match this.withdrawn.as_mut().map(|withdrawn| withdrawn.as_mut().poll(cx)) {
                     Some(Poll::Ready(())) => {
-                        let error = this.disowned();
+                        let error = this.untrusted_error();
                         Poll::Ready(Some(Ok(this.end(error))))
                     }
                     Some(Poll::Pending) | None => Poll::Pending,
@@ -392,14 +393,14 @@ impl Body for Watcher {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.over.is_some()
+        self.end_code.is_some()
     }
 }
 
 impl Drop for Watcher {
     fn drop(&mut self) {
         self.feed.leave(self.key);
-        let (call, end) = (&self.caller.call, self.over.unwrap_or("left"));
+        let (call, end) = (&self.caller.call, self.end_code.unwrap_or("left"));
         let labels = WatchEndLabels { end };
         self.core.metrics.watch_ends.get_or_create(&labels).inc();
         tracing::info!(

@@ -1,4 +1,4 @@
-//! Request bodies with a limit, and the bodies of answers.
+//! Size-limited request bodies, and response bodies.
 
 use std::{
     future::Future as _,
@@ -20,7 +20,7 @@ use tonic::Status;
 use super::outgoing::ResponseChunk;
 use crate::Error;
 
-/// A body that is all there.
+/// Creates a body from bytes in memory.
 pub(crate) fn full(data: impl Into<Bytes>) -> tonic::body::Body {
     tonic::body::Body::new(Full::new(data.into()))
 }
@@ -38,7 +38,7 @@ pub(crate) fn too_large(limit: usize) -> Error {
 }
 
 pin_project! {
-    /// The body of a request as it arrives, whatever it arrives over.
+    /// An incoming request body, on any transport.
     #[project = IncomingBodyProjection]
     pub(crate) enum IncomingBody {
         /// HTTP/2 and HTTP/1.1.
@@ -48,7 +48,7 @@ pin_project! {
     }
 }
 
-/// A body that broke off, in words.
+/// An error in receiving a body.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BodyError {
     #[error(transparent)]
@@ -158,7 +158,7 @@ impl Body for RequestBody {
                     None => Some(Err(too_large(*this.limit).into_status(""))),
                 }
             }
-            Some(Err(error)) => Some(Err(Status::cancelled(format!("the request body broke off: {error}")))),
+            Some(Err(error)) => Some(Err(Status::cancelled(format!("the request body was aborted: {error}")))),
             None => None,
         })
     }
@@ -181,14 +181,14 @@ impl Body for RequestBody {
 /// Reads a whole body.
 ///
 /// # Errors
-/// `too_large`, or the body broke off.
+/// `too_large`, or the body was aborted.
 pub(crate) async fn collect(mut body: RequestBody) -> Result<Bytes, Error> {
     let mut first: Option<Bytes> = None;
     let mut more: Vec<u8> = Vec::new();
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|status| Error::from_status(&status))?;
         let Ok(data) = frame.into_data() else { continue };
-        // Most bodies are one frame, which is then passed on as it is.
+        // Most bodies are one frame, which is returned without copying.
         match &first {
             None => first = Some(data),
             Some(head) => {
@@ -206,8 +206,8 @@ pub(crate) async fn collect(mut body: RequestBody) -> Result<Bytes, Error> {
     })
 }
 
-/// Reads a refused body away, up to a bound in bytes and time: a client that is still sending would otherwise see a
-/// broken connection instead of the refusal.
+/// Reads and discards a rejected body, within a size and time limit. A client that is still sending would otherwise see
+/// a broken connection instead of the error.
 pub(crate) async fn drain(mut body: IncomingBody, bytes_max: usize, within: Duration) {
     if body.is_end_stream() || body.size_hint().lower() > bytes_max as u64 {
         return;
@@ -226,8 +226,8 @@ pub(crate) async fn drain(mut body: IncomingBody, bytes_max: usize, within: Dura
 }
 
 pin_project! {
-    /// The body of a streamed answer: ends with `deadline_exceeded` at its deadline and with `unavailable` when the
-    /// server stops, so that no stream outlives either.
+    /// The body of a streamed response. It ends with `deadline_exceeded` at its deadline, and with `unavailable` when
+    /// the server stops.
     pub(crate) struct DeadlineBody<B> {
         #[pin]
         body: B,
@@ -260,14 +260,14 @@ impl<B: Body<Data = Bytes, Error = Status>> Body for DeadlineBody<B> {
             return Poll::Ready(None);
         }
         let end = if this.stop.poll(cx).is_ready() {
-            Error::new(Code::Unavailable, "this node is stopping").hint("go on at another node")
+            Error::new(Code::Unavailable, "this node is stopping").hint("resume on another node")
         } else if this.deadline.poll(cx).is_ready() {
-            Error::new(Code::DeadlineExceeded, "the stream's time is over").hint("open it again")
+            Error::new(Code::DeadlineExceeded, "the stream's deadline has passed").hint("open it again")
         } else {
             return this.body.poll_frame(cx);
         };
         *this.over = true;
-        // As trailers: to the client this is an orderly end with a status.
+        // Sent as trailers, so that the client sees a clean end with a status.
         let mut trailers = http::HeaderMap::new();
         let _ = end.into_status("").add_header(&mut trailers);
         Poll::Ready(Some(Ok(Frame::trailers(trailers))))

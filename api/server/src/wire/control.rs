@@ -1,4 +1,4 @@
-//! Control headers, and the gRPC metadata that repeats them: what a caller misspells is refused, never dropped.
+//! Validates control headers and their gRPC metadata equivalents. A misspelt one is rejected, never ignored.
 
 use http::HeaderMap;
 use proto::names;
@@ -6,7 +6,7 @@ use proto::names;
 use super::headers;
 use crate::Error;
 
-/// Headers that most requests have. They are near no control header, and need not be compared with all of them.
+/// Returns true for headers that most requests have. They resemble no control header, so the comparison can be skipped.
 fn is_common(name: &str) -> bool {
     matches!(
         name,
@@ -25,16 +25,16 @@ fn is_common(name: &str) -> bool {
     )
 }
 
-/// Refuses misspelt control headers and values that mean nothing, also if they would make no difference to this request.
+/// Rejects misspelt control headers and invalid values, even if they would not affect this request.
 ///
 /// # Errors
-/// `invalid_argument`, naming the header that was meant, or the values that there are.
+/// `invalid_argument`, with the intended header or the allowed values.
 pub(crate) fn check(given: &HeaderMap) -> Result<(), Error> {
     for (name, value) in given.iter().filter(|(name, _)| !is_common(name.as_str())) {
         let Some(meant) = names::header_meant(name.as_str()) else {
             continue;
         };
-        // Some clients say the same under several names, for servers that know only one of them.
+        // Some clients send one value under several names, for servers that know only one of them.
         if given.get(meant) != Some(value) {
             let name = name.as_str();
             return Err(
@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn misspelt_names_are_refused_with_the_name_that_was_meant() {
+    fn misspelt_headers_are_rejected_with_the_intended_name() {
         for (name, meant) in [
             ("mesh-dryrun", "`Mesh-Dry-Run`"),
             ("dry-run", "`Mesh-Dry-Run`"),

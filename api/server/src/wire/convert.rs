@@ -9,7 +9,7 @@ pub(crate) use api_records::{
     plan_head, plan_state, rebalancer, setting_text, shard, shard_status, time, version_vector,
 };
 
-/// A shard under the token that it has in this epoch of the mesh. Its record has the epoch in which it changed last.
+/// Converts a shard, with its token in the given mesh epoch. The record holds only the epoch of its last change.
 pub(crate) fn shard_in(found: &Shard, epoch: Epoch) -> v1::Shard {
     let mut shown = shard(found);
     if let Some(token) = &mut shown.token {
@@ -38,9 +38,9 @@ pub(crate) fn add_routing(shard: &mut v1::Shard, current: &MeshState) {
     }
 }
 
-/// A message that answers a mutation or a read of one record.
+/// A response message for a mutation or a read of one record.
 pub(crate) trait FromRecord: Sized {
-    /// The message of a record; none where the record is of another kind.
+    /// Converts a record. Returns `None` if it is of another kind.
     fn from_record(record: &Record) -> Option<Self>;
 
     /// Converts a record whose body is stored as a second record.

@@ -1,32 +1,32 @@
-//! JSON objects that one release writes and another reads, and the members that only one of them knows.
+//! Reads JSON objects written by another release, which may have members that this release does not know.
 
 use serde::{Deserialize, Serialize};
 
-/// The longest name of a member that an error repeats, in characters.
+/// Maximum number of characters of a member's name that an error repeats.
 const NAME_CHARS_MAX: usize = 40;
 
-/// The member that names those which a reader has to understand, as in RFC 7515, section 4.1.11.
+/// The member that lists the members that a reader must understand, as in RFC 7515, section 4.1.11.
 #[derive(Deserialize)]
 struct Critical {
     #[serde(default)]
     crit: Vec<String>,
 }
 
-/// Why an object was not read.
+/// An error in reading an object.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
-    /// It is no JSON, or not the object that was expected.
+    /// The input is not JSON, or not the expected object.
     #[error("it is not the object that was expected (column {})", .0.column())]
     Form(#[from] serde_json::Error),
-    /// It has a member that has to be understood.
-    #[error("it has the member `{0}`, which has to be understood and which this release does not know")]
+    /// The object has an unknown critical member.
+    #[error("it has the critical member `{0}`, which this release does not know")]
     Unknown(String),
 }
 
 /// Reads an object. Members that `T` does not have are ignored, unless the object's member `crit` names them.
 ///
-/// A later release may therefore add members that older readers can do without. One that they must not pass over, such
-/// as a limit on what the caller may do, goes into `crit` as well, and older readers refuse the object.
+/// A later release may therefore add optional members. A member that readers must not ignore, such as a restriction on
+/// the caller, must also be listed in `crit`. Older readers then reject the object.
 pub(crate) fn read<'de, T: Deserialize<'de> + Serialize>(json: &'de [u8]) -> Result<T, Error> {
     let object: T = serde_json::from_slice(json)?;
     let Critical { crit } = serde_json::from_slice(json)?;

@@ -13,34 +13,34 @@ use tonic::{Status, body::Body};
 use super::framing;
 use crate::Error;
 
-/// An answer that was encoded before. Beside an answer (in its extensions) it takes the place of the message.
+/// A pre-encoded response. In a response's extensions, it replaces the message.
 #[derive(Debug)]
 pub(crate) struct EncodedResponse {
-    /// The message, as a frame of gRPC.
+    /// The message as a gRPC frame.
     framed: Bytes,
-    /// The same as a JSON document, once somebody has asked for it.
+    /// The message as a JSON document, created on demand.
     text: OnceLock<Bytes>,
 }
 
 impl EncodedResponse {
-    /// The message whose encoded fields these are, one part after the other.
+    /// Concatenates encoded fields into one message.
     ///
     /// # Errors
-    /// It is too long for a frame.
+    /// The message is too long for a frame.
     pub(crate) fn new(parts: &[&[u8]]) -> Result<Arc<Self>, Error> {
-        let framed = framing::frame(parts).ok_or_else(|| Error::internal("an answer that no frame holds"))?;
+        let framed = framing::frame(parts).ok_or_else(|| Error::internal("the response is too large for a gRPC frame"))?;
         Ok(Arc::new(Self {
             framed,
             text: OnceLock::new(),
         }))
     }
 
-    /// The encoded message.
+    /// Returns the encoded message.
     pub(crate) fn message(&self) -> &[u8] {
         self.framed.get(framing::MESSAGE_HEAD_BYTES..).unwrap_or_default()
     }
 
-    /// The document, written by `write` where nobody has asked for it before.
+    /// Returns the JSON document. The first call creates it with `write`.
     pub(crate) fn text(&self, write: impl FnOnce() -> Result<Vec<u8>, Error>) -> Result<Bytes, Error> {
         if let Some(text) = self.text.get() {
             return Ok(text.clone());
@@ -49,12 +49,12 @@ impl EncodedResponse {
         Ok(self.text.get_or_init(|| text).clone())
     }
 
-    /// Memory that it takes.
+    /// Returns its memory use, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.framed.len() + self.text.get().map_or(0, Bytes::len)
     }
 
-    /// The body of a gRPC answer.
+    /// Returns the body of a gRPC response.
     fn body(&self) -> Body {
         let mut trailers = HeaderMap::new();
         trailers.insert(Status::GRPC_STATUS, HeaderValue::from_static("0"));
@@ -63,7 +63,7 @@ impl EncodedResponse {
     }
 }
 
-/// A service's answer with the message that was made for it before, where there is one.
+/// Replaces a service response's body with its pre-encoded message, if it has one.
 pub(crate) fn in_place(response: Response<Body>) -> Response<Body> {
     match response
         .extensions()

@@ -1,4 +1,4 @@
-//! Messages of gRPC as bytes: a flag, a length, the message.
+//! gRPC message framing: a compression flag, a length and the message.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use tonic::Status;
@@ -8,7 +8,7 @@ use crate::Error;
 /// Length of the head of a gRPC message: a flag and the message's length.
 pub(crate) const MESSAGE_HEAD_BYTES: usize = 5;
 
-/// A message, given in parts that follow each other, as the body of a gRPC request or answer.
+/// Frames the concatenated parts as the body of a gRPC request or response.
 pub(crate) fn frame(parts: &[&[u8]]) -> Option<Bytes> {
     let bytes: usize = parts.iter().map(|part| part.len()).sum();
     let length = u32::try_from(bytes).ok()?;
@@ -21,7 +21,7 @@ pub(crate) fn frame(parts: &[&[u8]]) -> Option<Bytes> {
     Some(framed.freeze())
 }
 
-/// The one message in the body of a gRPC answer or request.
+/// Returns the message of a gRPC body that holds exactly one.
 pub(crate) fn unframe(mut body: Bytes) -> Option<Bytes> {
     let (&[flag, a, b, c, d], _) = body.split_first_chunk::<MESSAGE_HEAD_BYTES>()?;
     let length = u32::from_be_bytes([a, b, c, d]) as usize;
@@ -32,7 +32,7 @@ pub(crate) fn unframe(mut body: Bytes) -> Option<Bytes> {
 /// Takes the next message out of the bytes of a stream, if all of it has arrived.
 ///
 /// # Errors
-/// The message is compressed, which nothing here asks for.
+/// The message is compressed, which this server never requests.
 pub(crate) fn take_message(arrived: &mut BytesMut) -> Result<Option<Bytes>, Status> {
     let Some(&[flag, a, b, c, d]) = arrived.first_chunk::<MESSAGE_HEAD_BYTES>() else {
         return Ok(None);
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frames_read_back() {
+    fn frames_round_trip() {
         let framed = frame(&[b"ab", b"", b"c"]).unwrap();
         assert_eq!(unframe(framed.clone()).unwrap(), "abc");
         for bad in [&framed[..4], &framed[..7], b"", b"\x01\0\0\0\x01x", b"\0\0\0\0\x01xx"] {

@@ -1,4 +1,4 @@
-//! Request headers of the contract, which gRPC metadata repeats, and how they agree with fields of the body.
+//! The contract's headers, which are also gRPC metadata keys, and their consistency with fields of the body.
 
 use std::{borrow::Cow, time::Duration};
 
@@ -8,56 +8,56 @@ use raft::Consistency;
 
 use crate::Error;
 
-/// Why, for the audit trail.
+/// The reason, for the audit trail.
 pub const REASON: &str = "mesh-reason";
 /// The change ticket, for the audit trail.
 pub const TICKET: &str = "mesh-ticket";
-/// Answers what would happen, and changes nothing.
+/// Returns what would happen, and changes nothing.
 pub const DRY_RUN: &str = "mesh-dry-run";
-/// With a dry run: who would have to agree before it takes effect.
+/// In the response to a dry run: the approvers that the request would need.
 pub const APPROVAL_NEEDED: &str = "mesh-approval-needed";
 /// `linearizable` or `local`.
 pub const CONSISTENCY: &str = "mesh-consistency";
-/// `redirect` or `forward`: what a follower does with a mutation.
+/// `redirect` or `forward`: a follower's handling of a mutation.
 pub const ROUTE: &str = "mesh-route";
-/// How long the caller waits: `2s`, `500ms`.
+/// The request's timeout: `2s`, `500ms`.
 pub const TIMEOUT: &str = "mesh-timeout";
 /// Makes a retry safe.
 pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
-/// The id of the request, in and out.
+/// The request id, in both request and response.
 pub const REQUEST_ID: &str = "mesh-request-id";
-/// The mesh revision that an answer shows.
+/// The mesh revision that a response shows.
 pub const REVISION: &str = "mesh-revision";
 /// The mesh's fencing number.
 pub const EPOCH: &str = "mesh-epoch";
-/// The leader's API endpoint, as the answering node knows it.
+/// The leader's API endpoint, as the responding node knows it.
 pub const LEADER: &str = "mesh-leader";
 
-/// Where an earlier event stream ended: what `EventSource` sends when it connects again.
+/// The resume token that `EventSource` sends when it reconnects.
 pub const LAST_EVENT_ID: &str = "last-event-id";
-/// What a page sends beside the cookie of its session, with every request that is no GET.
+/// The CSRF token that a page sends with its session cookie, in every request other than GET.
 pub const CSRF_TOKEN: &str = "mesh-csrf-token";
-/// Why the client speaks no newer protocol, in its own words.
+/// The client's reason for using an older protocol.
 pub const TRANSPORT_DOWNGRADE: &str = "mesh-transport-downgrade";
 
-/// The reasons to fall back to TCP that are counted by themselves: no answer in time, a closed port, no way there, a
-/// failed handshake, and a connection that broke off.
+/// The reasons for a fallback to TCP that have their own metric label. They mean no response in time, a closed port, no
+/// route, a failed handshake and a lost connection.
 pub const DOWNGRADES: [&str; 5] = ["timeout", "refused", "unreachable", "handshake", "lost"];
 
-/// The longest word that a client says about itself.
+/// Maximum length of a client's downgrade reason.
 const WORD_BYTES_MAX: usize = 32;
-/// The longest request id that is taken from a caller.
+/// Maximum length of a client's request id.
 const REQUEST_ID_BYTES_MAX: usize = 64;
 
-/// The value of a header as text, where it is there once.
+/// Returns a header's value as text, if it is present.
 ///
 /// # Errors
-/// `invalid_argument`: it is there twice, or not UTF-8.
+/// `invalid_argument`, if it is duplicated or not UTF-8.
 pub(crate) fn text<'a>(headers: &'a HeaderMap, name: &'static str) -> Result<Option<&'a str>, Error> {
     let mut values = headers.get_all(name).iter();
     let Some(value) = values.next() else { return Ok(None) };
     if values.next().is_some() {
-        return Err(Error::invalid(name, format!("the header `{name}` is there twice")));
+        return Err(Error::invalid(name, format!("the header `{name}` is given twice")));
     }
     match std::str::from_utf8(value.as_bytes()) {
         Ok(text) => Ok(Some(text.trim())),
@@ -65,10 +65,10 @@ pub(crate) fn text<'a>(headers: &'a HeaderMap, name: &'static str) -> Result<Opt
     }
 }
 
-/// What a request says in a header and in its body, which have to agree.
+/// Returns a value that a request may give in a header, in its body, or in both.
 ///
 /// # Errors
-/// `invalid_argument`: they do not.
+/// `invalid_argument`, if header and body disagree.
 pub(crate) fn agree<'a>(
     headers: &'a HeaderMap,
     name: &'static str,
@@ -85,12 +85,12 @@ pub(crate) fn agree<'a>(
     }
 }
 
-/// Reason or ticket: as [`agree`], and without control characters. The audit trail shows it for ever, to terminals
-/// and logs that would act on them.
+/// Returns a reason or ticket like [`agree`], and rejects control characters. The audit trail keeps the text
+/// permanently, and terminals and logs would interpret them.
 ///
 /// # Errors
 /// `invalid_argument`: header and body disagree, or there is a control character.
-pub(crate) fn words<'a>(
+pub(crate) fn audit_text<'a>(
     headers: &'a HeaderMap,
     name: &'static str,
     field: &str,
@@ -106,15 +106,15 @@ pub(crate) fn words<'a>(
     }
 }
 
-/// Whether a dry run is asked for, by header or body.
+/// Returns true if the header or the body requests a dry run.
 ///
 /// # Errors
-/// `invalid_argument`: neither `true` nor `false`, or the body says `true` and the header `false`.
+/// `invalid_argument`, if the header is neither `true` nor `false`, or is `false` while the body has `true`.
 pub(crate) fn dry_run(headers: &HeaderMap, body: bool) -> Result<bool, Error> {
     match text(headers, DRY_RUN)? {
         None => Ok(body),
         Some(word) if word.eq_ignore_ascii_case("true") => Ok(true),
-        // A body without the field cannot be told from one that says false, so only this way round can disagree.
+        // An absent field reads as false, so only a true field can conflict with the header.
         Some(word) if word.eq_ignore_ascii_case("false") && !body => Ok(false),
         Some(word) if word.eq_ignore_ascii_case("false") => Err(Error::invalid(
             "dryRun",
@@ -124,34 +124,35 @@ pub(crate) fn dry_run(headers: &HeaderMap, body: bool) -> Result<bool, Error> {
     }
 }
 
-/// Refuses conditions on an ETag, where what is changed has none.
+/// Rejects ETag conditions, for a request whose target has no ETag.
 ///
 /// # Errors
-/// `invalid_argument`: there is one.
+/// `invalid_argument`, if the request has such a condition.
 pub(crate) fn no_etag(headers: &HeaderMap) -> Result<(), Error> {
     for name in [header::IF_MATCH, header::IF_NONE_MATCH] {
         if headers.contains_key(&name) {
-            return Err(Error::invalid(name.as_str(), "what this changes has no ETag"));
+            return Err(Error::invalid(name.as_str(), "the target of this request has no ETag"));
         }
     }
     Ok(())
 }
 
-/// Refuses a dry run of what has none: it would be taken for one, and be done.
+/// Rejects a dry run of a method that has none. Otherwise the change would be made although the client expects a
+/// preview.
 ///
 /// # Errors
-/// `invalid_argument`: one is asked for.
+/// `invalid_argument`, if the request asks for a dry run.
 pub(crate) fn no_dry_run(headers: &HeaderMap) -> Result<(), Error> {
     match dry_run(headers, false)? {
-        true => Err(Error::invalid(DRY_RUN, "this has no dry run")),
+        true => Err(Error::invalid(DRY_RUN, "this request has no dry run")),
         false => Ok(()),
     }
 }
 
-/// How fresh a read has to be.
+/// Returns the requested read consistency.
 ///
 /// # Errors
-/// `invalid_argument`: an unknown word.
+/// `invalid_argument`, if the value is unknown.
 pub(crate) fn consistency(headers: &HeaderMap) -> Result<Consistency, Error> {
     match text(headers, CONSISTENCY)? {
         None => Ok(Consistency::Linearizable),
@@ -161,10 +162,10 @@ pub(crate) fn consistency(headers: &HeaderMap) -> Result<Consistency, Error> {
     }
 }
 
-/// Whether a follower should carry the request to the leader.
+/// Returns true if a follower should forward the request to the leader.
 ///
 /// # Errors
-/// `invalid_argument`: an unknown word.
+/// `invalid_argument`, if the value is unknown.
 pub(crate) fn forward(headers: &HeaderMap) -> Result<bool, Error> {
     match text(headers, ROUTE)? {
         None => Ok(false),
@@ -183,10 +184,10 @@ pub(crate) fn routing(headers: &HeaderMap) -> Result<Option<u64>, Error> {
     version.map_err(|_| Error::invalid(ROUTING, "expected the version of a routing table, or 0"))
 }
 
-/// How long the caller waits, by `grpc-timeout` or `Mesh-Timeout`.
+/// Returns the client's timeout, from `grpc-timeout` or `Mesh-Timeout`.
 ///
 /// # Errors
-/// `invalid_argument`: not of the form.
+/// `invalid_argument`, if the value is malformed.
 pub(crate) fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, Error> {
     if let Some(value) = text(headers, "grpc-timeout")? {
         let parsed = grpc_timeout(value);
@@ -198,7 +199,7 @@ pub(crate) fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, Error> {
     timeout.map_err(|_| Error::invalid(TIMEOUT, "expected a duration such as `500ms`, `2.5s` or `1m30s`"))
 }
 
-/// Up to eight digits and a unit (<https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md>).
+/// Parses up to eight digits and a unit (<https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md>).
 fn grpc_timeout(text: &str) -> Option<Duration> {
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     if digits.is_empty() || digits.len() > 8 || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -216,28 +217,28 @@ fn grpc_timeout(text: &str) -> Option<Duration> {
     }
 }
 
-/// The caller's own id for the request, where it is short and harmless.
+/// Returns the client's request id, if it is short and has only safe characters.
 pub(crate) fn request_id(headers: &HeaderMap) -> Option<&str> {
     let id = headers.get(REQUEST_ID)?.to_str().ok()?;
     let harmless = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
     (!id.is_empty() && id.len() <= REQUEST_ID_BYTES_MAX && id.bytes().all(harmless)).then_some(id)
 }
 
-/// Why the client fell back to the protocol that it speaks, where that is a short and harmless word.
+/// Returns the client's downgrade reason, if it is short and has only safe characters.
 pub(crate) fn downgrade(headers: &HeaderMap) -> Option<&str> {
     let word = headers.get(TRANSPORT_DOWNGRADE)?.to_str().ok()?;
     let harmless = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-');
     (!word.is_empty() && word.len() <= WORD_BYTES_MAX && word.bytes().all(harmless)).then_some(word)
 }
 
-/// The same word as a label, of which there are few.
+/// Maps the downgrade reason to one of a fixed set of metric labels.
 pub(crate) fn downgrade_label(headers: &HeaderMap) -> Option<&'static str> {
     let word = headers.get(TRANSPORT_DOWNGRADE)?;
     let known = DOWNGRADES.into_iter().find(|known| word == known);
     Some(known.unwrap_or("other"))
 }
 
-/// Bytes of a header block as HTTP/3 counts them against a limit (RFC 9114 §4.2.2), but for what the request line says.
+/// Returns the size of a header block as HTTP/3 counts it (RFC 9114 §4.2.2), without the pseudo-headers.
 pub(crate) fn block_bytes(headers: &HeaderMap) -> usize {
     headers
         .iter()
@@ -252,7 +253,7 @@ pub(crate) fn too_large(limit: usize) -> Error {
         format!("the request's headers are over the limit of {limit} bytes"),
     )
     .with(|problem| {
-        problem.hint = "send fewer or shorter headers; a body may carry what some of them say".to_owned();
+        problem.hint = "send fewer or shorter headers; some options can go in the body instead".to_owned();
         problem.limit = format!("{limit} B");
     })
 }
@@ -266,21 +267,21 @@ pub(crate) fn milliseconds(duration: Duration) -> HeaderValue {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SkipNotModified;
 
-/// Puts a record's ETag into gRPC metadata, bare as `if-match` takes it there. REST quotes it.
+/// Puts a record's ETag into gRPC metadata, unquoted as `if-match` expects it there. REST quotes it.
 pub(crate) fn put_etag(headers: &mut HeaderMap, etag: statemachine::Etag) {
     if let Ok(value) = HeaderValue::try_from(etag.to_string()) {
         headers.insert(header::ETAG, value);
     }
 }
 
-/// Puts the ETag of a page of a list into gRPC metadata: its message has none.
+/// Puts a page's ETag into gRPC metadata, because its message has no such field.
 pub(crate) fn put_page_etag(headers: &mut HeaderMap, etag: &str) {
     if let Ok(value) = HeaderValue::from_str(etag) {
         headers.insert(header::ETAG, value);
     }
 }
 
-/// A number as a header value.
+/// Returns a number as a header value.
 pub(crate) fn number(value: u64) -> HeaderValue {
     HeaderValue::from(value)
 }
@@ -317,14 +318,14 @@ mod tests {
     }
 
     #[test]
-    fn words_have_no_control_characters() {
+    fn reason_and_ticket_reject_control_characters() {
         let none = HeaderMap::new();
         for good in ["", "why", "grün, 日本 \u{a0}", "a\"b\\n"] {
-            assert_eq!(words(&none, REASON, "reason", good).unwrap(), good);
+            assert_eq!(audit_text(&none, REASON, "reason", good).unwrap(), good);
         }
         for code in (0..0x20).chain(0x7f..=0x9f) {
             let bad = format!("a{}b", char::from_u32(code).unwrap());
-            let error = words(&none, TICKET, "ticket", &bad).unwrap_err();
+            let error = audit_text(&none, TICKET, "ticket", &bad).unwrap_err();
             assert_eq!(
                 (error.name(), error.problem().field.as_str()),
                 ("invalid_argument", "ticket")
@@ -333,7 +334,7 @@ mod tests {
         }
         // HTTP lets tabs and C1 characters (as UTF-8) through.
         for bad in ["a\tb", "a\u{9b}31mb"] {
-            words(&headers(&[(REASON, bad)]), REASON, "reason", "").unwrap_err();
+            audit_text(&headers(&[(REASON, bad)]), REASON, "reason", "").unwrap_err();
         }
     }
 

@@ -1,35 +1,35 @@
-//! The token with which a new node joins: shown once, to whoever invites it.
+//! The token with which a new node joins. It is shown once, to the operator who invites the node.
 //!
-//! It is base64url without padding of a JSON document, so that a person can look into it. It names whom the new node
-//! may believe: the mesh, the cluster, its members, and the authorities that sign their certificates.
+//! It is a JSON document in unpadded base64url, so that an operator can inspect it. It names what the new node may
+//! trust: the mesh, the cluster, its members, and their CAs.
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use serde::{Deserialize, Serialize};
 
 use super::critical;
 
-/// A token is longer than this only by mistake.
+/// Maximum token length.
 pub const TOKEN_BYTES_MAX: usize = 16 * 1024;
 
-/// Random bytes of a secret.
+/// Length of a secret, in bytes.
 pub const SECRET_BYTES: usize = 32;
 
-/// Content of a token. Members are added and never removed: a node of one release may join a cluster of another.
+/// Content of a token. Fields may be added but never removed, because a node may join a cluster of another release.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinToken {
     /// The mesh.
     pub mesh: String,
     /// The cluster.
     pub cluster: String,
-    /// The only node that it is good for.
+    /// The id of the invited node.
     pub node: u64,
-    /// Where the cluster's members are.
+    /// The addresses of the cluster's members.
     pub members: Vec<Contact>,
     /// SHA-256 of each authority's certificate, in hexadecimal digits.
     pub authorities: Vec<String>,
-    /// What proves its bearer, in hexadecimal digits.
+    /// The secret that authenticates the new node, in hexadecimal digits.
     pub secret: String,
-    /// Until when by the wall clock of the leader that made it, ms since 1970. What counts is mesh time.
+    /// The expiry by the issuing leader's wall clock, in ms since 1970. The cluster enforces it in mesh time.
     pub expires_ms: u64,
 }
 
@@ -53,10 +53,10 @@ impl std::fmt::Debug for JoinToken {
 }
 
 impl JoinToken {
-    /// The token as it is handed over.
+    /// Encodes the token.
     ///
     /// # Errors
-    /// It has no JSON form, which does not happen with text and numbers.
+    /// JSON serialisation failed, which cannot happen with these fields.
     pub fn encode(&self) -> Result<String, serde_json::Error> {
         Ok(BASE64_URL_SAFE_NO_PAD.encode(serde_json::to_vec(self)?))
     }
@@ -64,7 +64,7 @@ impl JoinToken {
     /// Reads a token.
     ///
     /// # Errors
-    /// What is wrong with it, without showing it.
+    /// A description of the problem that does not reveal the token.
     pub fn decode(text: &str) -> Result<Self, String> {
         let text = text.trim();
         if text.is_empty() || text.len() > TOKEN_BYTES_MAX {
@@ -75,7 +75,7 @@ impl JoinToken {
             .map_err(|_| "is not base64url: was all of it copied?".to_owned())?;
         critical::read(&json).map_err(|error| match error {
             critical::Error::Form(error) => {
-                format!("does not say what a join token says (column {})", error.column())
+                format!("is not a valid join token (column {})", error.column())
             }
             error @ critical::Error::Unknown(_) => {
                 format!("{error}: install the release that the cluster's nodes run")
@@ -83,12 +83,12 @@ impl JoinToken {
         })
     }
 
-    /// The secret itself.
+    /// Decodes the secret.
     ///
     /// # Errors
     /// It is not [`SECRET_BYTES`] bytes in hexadecimal digits.
     pub fn secret_bytes(&self) -> Result<Vec<u8>, String> {
-        let wrong = || "its secret is not one".to_owned();
+        let wrong = || "its secret is malformed".to_owned();
         if self.secret.len() != 2 * SECRET_BYTES || !self.secret.is_ascii() {
             return Err(wrong());
         }
@@ -117,15 +117,15 @@ mod tests {
     }
 
     #[test]
-    fn a_token_comes_back_as_it_was() {
+    fn join_token_round_trips() {
         let text = token().encode().unwrap();
         assert_eq!(JoinToken::decode(&format!(" {text}\n")).unwrap(), token());
         assert_eq!(token().secret_bytes(), Ok(vec![7; 32]));
-        assert!(!format!("{:?}", token()).contains("0707"), "it shows its secret");
+        assert!(!format!("{:?}", token()).contains("0707"), "Debug output must omit the secret");
     }
 
     #[test]
-    fn token_of_later_release_is_read_unless_it_has_to_be_understood() {
+    fn token_of_later_release_is_read_unless_it_has_critical_members() {
         let with = |more: &str| {
             let json = serde_json::to_string(&token()).unwrap();
             let json = json
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_token_is_refused_without_showing_it() {
+    fn malformed_token_is_rejected_without_revealing_it() {
         let text = token().encode().unwrap();
         for bad in [
             "",

@@ -1,5 +1,5 @@
-//! Answers on their way out. Every answer is wrapped here, whatever it is made of, so that what its request holds is
-//! given back when the last byte has been written or the client is gone, and not before.
+//! Wraps every response body, so that a request holds its guards until the last byte is written or the client
+//! disconnects.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -25,14 +25,14 @@ use crate::{
 /// Guards and the permit that a request holds until its response is written.
 pub(crate) struct RequestGuards {
     pub(crate) busy: ActivityGuard,
-    /// None for a watch, which is counted as such.
+    /// `None` for a watch, which has its own gauge.
     pub(crate) _counted: Option<GaugeGuard>,
-    /// None where the request was refused without one.
+    /// `None` if the request was rejected before it got a permit.
     pub(crate) _permit: Option<Permit>,
 }
 
 pin_project! {
-    /// The body of an answer.
+    /// A response body.
     pub(crate) struct ResponseBody {
         #[pin]
         body: Body,
@@ -43,10 +43,10 @@ pin_project! {
     }
 }
 
-/// A piece of an answer. HTTP keeps it until it is written.
+/// A chunk of a response. The HTTP layer holds it until it is written.
 pub(crate) struct ResponseChunk {
     data: Bytes,
-    leaving: Option<WriteGuard>,
+    write_guard: Option<WriteGuard>,
     _held: Arc<RequestGuards>,
 }
 
@@ -87,7 +87,7 @@ impl http_body::Body for ResponseBody {
             let frame = frame?;
             Some(frame.map(|frame| {
                 frame.map_data(|data| ResponseChunk {
-                    leaving: (!data.is_empty()).then(|| held.busy.leaving()),
+                    write_guard: (!data.is_empty()).then(|| held.busy.track_write()),
                     data,
                     _held: Arc::clone(held),
                 })
@@ -116,17 +116,17 @@ impl Buf for ResponseChunk {
     fn advance(&mut self, count: usize) {
         self.data.advance(count);
         if self.data.has_remaining() {
-            if let Some(leaving) = &self.leaving {
-                leaving.moved();
+            if let Some(write_guard) = &self.write_guard {
+                write_guard.moved();
             }
         } else {
-            self.leaving = None;
+            self.write_guard = None;
         }
     }
 }
 
-/// The answer to HEAD: the headers that GET would have, its length among them, and nothing after them.
-pub(crate) fn head_alone(response: Response<Body>) -> Response<Body> {
+/// Converts a response for HEAD: it keeps the headers of GET, including the length, and drops the body.
+pub(crate) fn without_body(response: Response<Body>) -> Response<Body> {
     let (mut head, body) = response.into_parts();
     if let Some(length) = body.size_hint().exact().filter(|_| !body.is_end_stream())
         && !head.headers.contains_key(header::CONTENT_LENGTH)
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_held_goes_with_the_last_byte() {
+    async fn guards_are_released_after_the_last_byte_is_written() {
         let (gauge, activity, panics) = (Gauge::default(), Activity::new(), Counter::default());
         let mut body = outgoing(crate::wire::body::full("abcdef"), &gauge, &activity, &panics);
         let mut piece = body.frame().await.unwrap().unwrap().into_data().ok().unwrap();

@@ -9,7 +9,7 @@ pub const H2: &str = "h2";
 /// HTTP/1.1.
 pub const H1: &str = "h1";
 
-/// The label of a request's HTTP version.
+/// Returns the label of a request's HTTP version.
 #[must_use]
 pub fn of(version: Version) -> &'static str {
     match version {
@@ -19,7 +19,7 @@ pub fn of(version: Version) -> &'static str {
     }
 }
 
-/// The label that a text is, if any.
+/// Parses a transport label.
 #[must_use]
 pub fn label(text: &str) -> Option<&'static str> {
     [H3, H2, H1].into_iter().find(|label| *label == text)

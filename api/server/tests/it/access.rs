@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::{
     shards::{hold, populated},
     watches::Events,
-    world::{ADMIN, Answer, OBSERVE, READ, World},
+    world::{ADMIN, TestResponse, OBSERVE, READ, World},
 };
 
 const OWN_SHARDS: &str = "/meshkit/shards:watch?peer=p2&snapshot=true";
@@ -23,7 +23,7 @@ fn request(token: &str, path: &str) -> Request<Full<Bytes>> {
     request.body(Full::default()).unwrap()
 }
 
-async fn get(world: &World, token: &str, path: &str) -> Answer {
+async fn get(world: &World, token: &str, path: &str) -> TestResponse {
     world.h1(1, None, request(token, path)).await
 }
 
@@ -38,8 +38,8 @@ fn peer_token(world: &World) -> String {
 /// Returns the items and the resume token of a watch's snapshot.
 async fn snapshot(events: &mut Events) -> (Vec<Value>, String) {
     assert_eq!(events.response.status(), 200);
-    assert_eq!(events.happens().await.name, "begun");
-    let event = events.happens().await;
+    assert_eq!(events.next_non_progress().await.name, "begun");
+    let event = events.next_non_progress().await;
     let items = event.data["snapshot"]["items"].as_array().unwrap();
     (items.clone(), event.id.unwrap())
 }
@@ -55,14 +55,14 @@ impl Connection {
         Self(sender)
     }
 
-    async fn list_peers(&mut self, token: &str) -> Answer {
+    async fn list_peers(&mut self, token: &str) -> TestResponse {
         self.0.ready().await.unwrap();
-        Answer::read(self.0.send_request(request(token, "/meshkit/peers")).await.unwrap()).await
+        TestResponse::read(self.0.send_request(request(token, "/meshkit/peers")).await.unwrap()).await
     }
 }
 
 #[tokio::test]
-async fn fractional_times_are_read_and_refusals_name_the_date_and_the_cure() {
+async fn fractional_token_times_are_read_and_errors_give_date_and_hint() {
     let world = World::one().await;
     let send = async |nbf: f64, exp: f64| {
         let claims =
@@ -93,7 +93,7 @@ async fn peer_scope_watches_own_shards_without_audit_fields() {
 
     hold(&world, "orders/2", "pause").await;
     hold(&world, "orders/1", "pause").await;
-    let (full, redacted) = (observer.happens().await, peer.happens().await);
+    let (full, redacted) = (observer.next_non_progress().await, peer.next_non_progress().await);
     assert_eq!(redacted.data["unit"]["changes"][0]["id"], "orders/1");
     for field in ["actor", "target", "reason", "ticket", "requestId"] {
         assert_ne!(full.data["unit"][field], "", "{field}");
@@ -103,8 +103,8 @@ async fn peer_scope_watches_own_shards_without_audit_fields() {
     // A peer keeps its position if its credential is narrowed.
     drop(peer);
     let mut resumed = watch(&world, &narrow, &format!("{OWN_SHARDS}&token={token}")).await;
-    assert_eq!(resumed.happens().await.name, "begun");
-    assert_eq!(resumed.happens().await, redacted);
+    assert_eq!(resumed.next_non_progress().await.name, "begun");
+    assert_eq!(resumed.next_non_progress().await, redacted);
     get(&world, &wide, "/meshkit/audit").await.expect(200);
 }
 

@@ -1,14 +1,14 @@
-//! Requests that wait for a second person, over REST and gRPC: how they are answered, decided, shown and recorded.
+//! Approval requests over REST and gRPC: responses, decisions, display and audit.
 
 use proto::v1::{self, approval_service_client::ApprovalServiceClient, peer_service_client::PeerServiceClient};
 use raft::env::Clock as _;
 use raft::testing::SystemClock;
 use serde_json::{Value, json};
 
-use crate::world::{ADMIN, Answer, OBSERVE, OPERATE, READ, World};
+use crate::world::{ADMIN, TestResponse, OBSERVE, OPERATE, READ, World};
 
-/// A world whose drains take the agreement of somebody.
-async fn ruled(rule: &str) -> World {
+/// Starts a world in which drains need approval.
+async fn world_with_drain_rule(rule: &str) -> World {
     let world = World::one().await;
     for peer in ["p1", "p2"] {
         world.register(peer).await;
@@ -26,8 +26,8 @@ fn token(world: &World, subject: &str, scope: &str) -> String {
     world.sign(&json!({ "iss": "tests", "aud": "m1", "sub": subject, "exp": now_s + 3600, "scope": scope }))
 }
 
-/// A REST call of somebody.
-async fn of(world: &World, who: (&str, &str), verb: &str, path: &str, body: Value, key: Option<&str>) -> Answer {
+/// Makes a REST call as the given subject and scope.
+async fn of(world: &World, who: (&str, &str), verb: &str, path: &str, body: Value, key: Option<&str>) -> TestResponse {
     let mut headers = vec![];
     headers.extend(key.map(|key| ("idempotency-key", key)));
     let body = (verb != "GET").then_some(body);
@@ -54,14 +54,14 @@ async fn drain(world: &World, peer: &str) -> Value {
     taken
 }
 
-async fn decide(world: &World, who: (&str, &str), approval: &Value, verb: &str, reason: &str) -> Answer {
+async fn decide(world: &World, who: (&str, &str), approval: &Value, verb: &str, reason: &str) -> TestResponse {
     let path = format!("/meshkit/approvals/{}:{verb}", approval["id"].as_str().unwrap());
     of(world, who, "POST", &path, json!({ "reason": reason }), None).await
 }
 
 #[tokio::test]
-async fn a_request_waits_is_looked_at_and_is_approved() {
-    let world = ruled("admin").await;
+async fn pending_request_shows_its_effects_and_is_applied_on_approval() {
+    let world = world_with_drain_rule("admin").await;
     let taken = drain(&world, "p1").await;
     assert_eq!(
         (&taken["status"], &taken["approvers"]),
@@ -134,7 +134,7 @@ async fn a_request_waits_is_looked_at_and_is_approved() {
         .await
         .refused(409, "approval_finished");
 
-    // The trail: asked, decided and carried out, under the target that it is about.
+    // The audit trail lists the request and its approval under the request's target.
     let trail = world
         .call(OBSERVE, "GET", "/meshkit/audit?target=peer/p1&action=peers.drain", None)
         .await;
@@ -165,8 +165,8 @@ async fn a_request_waits_is_looked_at_and_is_approved() {
 }
 
 #[tokio::test]
-async fn a_retry_is_answered_as_the_first_attempt_also_after_it_was_carried_out() {
-    let world = ruled("operator").await;
+async fn retry_replays_the_first_response_even_after_approval() {
+    let world = world_with_drain_rule("operator").await;
     let path = "/meshkit/peers/p1:drain";
     let first = of(&world, ("alice", OPERATE), "POST", path, json!({}), Some("k1")).await;
     let taken = first.expect(202);
@@ -196,8 +196,8 @@ async fn a_retry_is_answered_as_the_first_attempt_also_after_it_was_carried_out(
 }
 
 #[tokio::test]
-async fn what_moved_is_refused_and_shown_as_stale() {
-    let world = ruled("operator").await;
+async fn request_is_stale_after_its_target_changes() {
+    let world = world_with_drain_rule("operator").await;
     let taken = drain(&world, "p1").await;
     world
         .call(OPERATE, "POST", "/meshkit/peers/p1:cordon", None)
@@ -218,8 +218,8 @@ async fn what_moved_is_refused_and_shown_as_stale() {
 }
 
 #[tokio::test]
-async fn a_rejection_says_why() {
-    let world = ruled("operator").await;
+async fn rejection_requires_a_reason_unless_the_requester_withdraws() {
+    let world = world_with_drain_rule("operator").await;
     let taken = drain(&world, "p1").await;
     let refused = decide(&world, ("bob", OPERATE), &taken, "reject", "")
         .await
@@ -238,8 +238,8 @@ async fn a_rejection_says_why() {
 }
 
 #[tokio::test]
-async fn a_dry_run_says_who_would_have_to_agree_and_stages_nothing() {
-    let world = ruled("two_admins").await;
+async fn dry_run_reports_required_approvers_and_stages_nothing() {
+    let world = world_with_drain_rule("two_admins").await;
     let answer = world
         .with(
             OPERATE,
@@ -267,8 +267,8 @@ async fn a_dry_run_says_who_would_have_to_agree_and_stages_nothing() {
 }
 
 #[tokio::test]
-async fn rules_are_words_and_their_weakening_falls_under_them() {
-    let world = ruled("admin").await;
+async fn approval_rules_are_choices_and_weakening_one_needs_approval() {
+    let world = world_with_drain_rule("admin").await;
     let config = world.call(READ, "GET", "/meshkit/config", None).await.expect(200);
     let items = config["items"].as_array().unwrap();
     let rule = items
@@ -280,7 +280,7 @@ async fn rules_are_words_and_their_weakening_falls_under_them() {
         (&json!("admin"), &json!("none"), &json!("choice"))
     );
     assert_eq!(rule["choices"], json!(["none", "operator", "admin", "two_admins"]));
-    for wrong in [json!("somebody"), json!(2), json!("2"), json!(true)] {
+    for wrong in [json!("anyone"), json!(2), json!("2"), json!(true)] {
         let body = json!({ "settings": { "approvals.peers.drain": wrong } });
         let refused = world
             .call(ADMIN, "PATCH", "/meshkit/config", Some(body))
@@ -326,8 +326,8 @@ async fn rules_are_words_and_their_weakening_falls_under_them() {
 }
 
 #[tokio::test]
-async fn grpc_answers_with_a_status_that_names_the_request() {
-    let world = ruled("operator").await;
+async fn grpc_returns_pending_approval_status_with_the_request() {
+    let world = world_with_drain_rule("operator").await;
     let channel = world.channel(1, None).await;
     let mut peers = PeerServiceClient::new(channel.clone());
     let request = v1::DrainPeerRequest {
@@ -338,7 +338,7 @@ async fn grpc_answers_with_a_status_that_names_the_request() {
     assert_eq!(
         status.code(),
         tonic::Code::FailedPrecondition,
-        "not an OK that looks done"
+        "a pending request must not return OK"
     );
     let error = meshkit_api_server::Error::from_status(&status);
     assert_eq!((error.name(), error.is_retryable()), ("pending_approval", false));
@@ -359,10 +359,10 @@ async fn grpc_answers_with_a_status_that_names_the_request() {
     assert_eq!(approved.decisions[0].actor, "bob");
 }
 
-/// One human's certificate and token are one person where the binding says so.
+/// A certificate and a token count as one person if the binding gives them the same subject.
 #[tokio::test]
-async fn a_person_is_who_they_are_bound_to_however_they_prove_it() {
-    let world = ruled("operator").await;
+async fn requester_cannot_approve_with_another_credential_of_the_same_subject() {
+    let world = world_with_drain_rule("operator").await;
     let by_token = of(
         &world,
         ("ci", OPERATE),
@@ -381,7 +381,7 @@ async fn a_person_is_who_they_are_bound_to_however_they_prove_it() {
 }
 
 #[tokio::test]
-async fn what_is_not_there_or_no_id_is_refused() {
+async fn unknown_or_malformed_approval_id_is_rejected() {
     let world = World::one().await;
     world
         .call(READ, "GET", "/meshkit/approvals/ap-1", None)

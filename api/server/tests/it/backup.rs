@@ -1,5 +1,5 @@
-//! Backups as callers get them: the same file over every wire, few at once, stopped when nobody wants them, and never
-//! taken for whole when they are not.
+//! Backup downloads: identical files on every transport, the concurrency limit, cancellation, and detection of
+//! truncation.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use crate::world::{ADMIN, OBSERVE, OPERATE, World};
 const PATH: &str = "/meshkit/backup";
 const SOON: Duration = Duration::from_secs(20);
 
-/// What a file holds, if it is whole.
+/// Verifies that a backup file is complete, and returns its contents.
 fn check(file: &[u8]) -> Result<Contents, String> {
     let (mut decoder, mut check) = (Decoder::new(), Check::new());
     decoder.push(file);
@@ -70,7 +70,7 @@ async fn a_backup_is_the_same_over_every_wire_and_from_every_node() {
         }
         for file in [&over_h2.body[..], &over_grpc] {
             let again = check(file).unwrap();
-            // Each is recorded, and so a revision further than the one before.
+            // Each backup is audited, so its revision is one higher than the previous one's.
             assert_eq!((again.peers, again.first_revision), (20, contents.first_revision));
             assert!(again.header.position.revision > contents.header.position.revision);
         }
@@ -95,7 +95,7 @@ async fn a_backup_is_the_same_over_every_wire_and_from_every_node() {
 }
 
 #[tokio::test]
-async fn who_may_not_or_asks_wrongly_gets_a_refusal_and_no_file() {
+async fn unauthorized_or_invalid_backup_request_is_rejected() {
     let world = World::one().await;
     world
         .call(OPERATE, "GET", PATH, None)
@@ -118,7 +118,7 @@ async fn who_may_not_or_asks_wrongly_gets_a_refusal_and_no_file() {
     assert_ne!(late.status, 200);
 }
 
-/// Makes a state of several parts: what is on its way to a caller is more than buffers hold.
+/// Builds a state whose backup is larger than the transport's buffers.
 async fn large(world: &World) {
     let metadata: serde_json::Map<_, _> = (0..60).map(|n| (format!("k{n}"), "x".repeat(250).into())).collect();
     for n in 0..100 {
@@ -135,7 +135,7 @@ async fn metrics(world: &World) -> String {
     String::from_utf8(answer.body.to_vec()).unwrap()
 }
 
-/// A backup whose caller takes a few bytes and no more, and the connection that it is on.
+/// Starts a backup whose client stops reading after a few bytes. Also returns its connection.
 async fn unread(world: &World, headers: &[(&str, &str)]) -> (http::Response<hyper::body::Incoming>, impl Drop) {
     struct Connection(tokio::task::JoinHandle<()>);
     impl Drop for Connection {
@@ -162,7 +162,7 @@ async fn unread(world: &World, headers: &[(&str, &str)]) -> (http::Response<hype
 }
 
 #[tokio::test]
-async fn few_are_read_at_once_and_none_for_a_caller_who_left() {
+async fn concurrent_backups_are_limited_and_disconnect_releases_the_permit() {
     let mut config = Config::default();
     config.limits.backups_max = 1;
     let world = World::new(1, config).await;
@@ -179,7 +179,7 @@ async fn few_are_read_at_once_and_none_for_a_caller_who_left() {
     drop((response, connection));
     let deadline = Instant::now() + SOON;
     while world.call(ADMIN, "GET", PATH, None).await.status != 200 {
-        assert!(Instant::now() < deadline, "the place was not given back");
+        assert!(Instant::now() < deadline, "the backup permit was not released");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     let text = metrics(&world).await;
@@ -192,21 +192,21 @@ async fn few_are_read_at_once_and_none_for_a_caller_who_left() {
 }
 
 #[tokio::test]
-async fn a_backup_that_is_cut_short_is_not_taken_for_whole() {
+async fn truncated_backup_ends_with_an_error() {
     let world = World::one().await;
     large(&world).await;
-    // The caller's own limit, and the end of the server.
+    // One download hits the client's timeout, and the other the server's shutdown.
     let (limited, _held) = unread(&world, &[("mesh-timeout", "300ms")]).await;
     let (stopped, _held_too) = unread(&world, &[]).await;
     let ended = |body: hyper::body::Incoming| tokio::time::timeout(SOON, body.collect());
     tokio::time::sleep(Duration::from_millis(400)).await;
-    assert!(ended(limited.into_body()).await.unwrap().is_err(), "an end was made up");
+    assert!(ended(limited.into_body()).await.unwrap().is_err(), "a truncated download must end with an error");
     world.node(1).stop.cancel();
-    assert!(ended(stopped.into_body()).await.unwrap().is_err(), "an end was made up");
+    assert!(ended(stopped.into_body()).await.unwrap().is_err(), "a truncated download must end with an error");
 }
 
 #[tokio::test]
-async fn without_a_quorum_a_node_gives_what_it_has_to_who_asks_for_that() {
+async fn backup_without_quorum_requires_local_consistency() {
     let world = World::with_elections().await;
     world.register("p1").await;
     let alone = world.follower_number();

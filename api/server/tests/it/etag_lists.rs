@@ -3,7 +3,7 @@
 use futures::future::join_all;
 use serde_json::json;
 
-use crate::world::{Answer, OPERATE, READ, World};
+use crate::world::{TestResponse, OPERATE, READ, World};
 
 const PEER: &str = "/meshkit/peers/p1";
 
@@ -17,7 +17,7 @@ async fn etag(world: &World) -> String {
     world.call(READ, "GET", PEER, None).await.header("etag").to_owned()
 }
 
-async fn label(world: &World, value: usize, headers: &[(&str, &str)]) -> Answer {
+async fn label(world: &World, value: usize, headers: &[(&str, &str)]) -> TestResponse {
     let body = json!({ "labels": { "n": value.to_string() } });
     world.with(OPERATE, "PATCH", PEER, Some(body), headers).await
 }

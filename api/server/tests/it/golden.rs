@@ -1,4 +1,4 @@
-//! What is published is pinned. `MESHKIT_UPDATE_GOLDEN=1` writes it anew, to be looked at in the diff.
+//! Golden files of the published API. `MESHKIT_UPDATE_GOLDEN=1` regenerates them for review in the diff.
 
 use std::{fs, path::PathBuf};
 
@@ -16,7 +16,7 @@ fn golden(name: &str, found: &str) {
     let expected = fs::read_to_string(&path).unwrap_or_default();
     assert!(
         expected == found,
-        "{name} differs from what is published; MESHKIT_UPDATE_GOLDEN=1 writes it anew"
+        "{name} differs from what is published; MESHKIT_UPDATE_GOLDEN=1 regenerates it"
     );
 }
 
@@ -64,7 +64,7 @@ fn openapi_document() {
 }
 
 #[test]
-fn references_of_the_openapi_document_lead_somewhere() {
+fn openapi_references_resolve() {
     fn walk(value: &serde_json::Value, root: &serde_json::Value) {
         if let Some(reference) = value.get("$ref").and_then(|reference| reference.as_str()) {
             assert!(
@@ -84,7 +84,7 @@ fn references_of_the_openapi_document_lead_somewhere() {
 }
 
 #[test]
-fn actions_are_those_of_the_audit_trail() {
+fn method_actions_match_audit_actions() {
     use statemachine::{
         CancelOperation, Command, CordonPeer, DeregisterPeer, DrainPeer, PatchPeer, UncordonPeer, UndrainPeer,
     };

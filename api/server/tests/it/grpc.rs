@@ -1,4 +1,4 @@
-//! gRPC: the same calls, refusals with their details, health and reflection.
+//! gRPC: calls, error details, health and reflection.
 
 use std::time::Duration;
 
@@ -138,7 +138,7 @@ async fn every_service_answers() {
 }
 
 #[tokio::test]
-async fn refusals_carry_their_document() {
+async fn error_statuses_carry_their_problem_document() {
     let world = World::one().await;
     let mut peers = PeerServiceClient::new(world.channel(1, None).await);
     let with = |scope: &str, message: v1::RegisterPeerRequest| {
@@ -242,7 +242,7 @@ async fn a_certificate_is_a_credential() {
         Grpc::Unauthenticated,
         "unauthenticated",
     );
-    // A node's certificate alone is nobody's credential.
+    // A node's certificate is not a client credential.
     let mut node = PeerServiceClient::new(world.channel(1, Some("spiffe://m1/cluster/c1/node/2")).await);
     refused(
         &node.register_peer(register("p2")).await.unwrap_err(),
@@ -252,11 +252,11 @@ async fn a_certificate_is_a_credential() {
 }
 
 #[tokio::test]
-async fn deadlines_are_kept() {
+async fn requests_end_at_their_deadline_without_a_quorum() {
     let world = World::with_elections().await;
     let leader = world.leader_number();
     let mut peers = PeerServiceClient::new(world.channel(leader, None).await);
-    // The others are gone: nothing can be committed.
+    // Stops the other nodes, so that nothing can be committed.
     for node in 1..=3 {
         if node != leader {
             world.network.cut(&raft::testing::endpoint(node).raft);
@@ -287,11 +287,11 @@ async fn deadlines_are_kept() {
     let answer = world.h1(leader, None, request).await;
     assert!(began.elapsed() < Duration::from_secs(2), "{:?}", began.elapsed());
     assert!(matches!(answer.status.as_u16(), 503 | 504), "{answer:?}");
-    // It may yet be committed, unless the leader knew that no other node answers.
+    // The request may still commit, unless the leader knew that no other node responds.
     let problem = answer.json();
     let open = problem["hint"].as_str().unwrap().contains("may have taken effect");
     assert_eq!(problem["retryable"], !open, "{problem}");
-    // Status answers without a quorum.
+    // Status works without a quorum.
     let status = world.at(leader, READ, "GET", "/meshkit/status", None).await.expect(200);
     assert_eq!(status["answeredBy"], leader);
 }
@@ -336,11 +336,11 @@ async fn messages_that_do_not_decode_are_refused() {
         framed
     };
     let good = v1::GetPeerRequest { id: "p1".into() }.encode_to_vec();
-    let header = |answer: &crate::world::Answer| answer.header("mesh-code").to_owned();
+    let header = |answer: &crate::world::TestResponse| answer.header("mesh-code").to_owned();
     assert_eq!(header(&send(framed(&good)).await), "not_found");
     assert_eq!(header(&send(framed(&[0xff; 9])).await), Code::InvalidArgument.as_str());
     assert_eq!(header(&send(vec![]).await), Code::InvalidArgument.as_str());
-    // A length that promises more than is allowed is refused before anything is kept.
+    // A declared length over the limit is rejected before anything is buffered.
     assert_eq!(
         header(&send(vec![0, 0xff, 0xff, 0xff, 0xff]).await),
         Code::TooLarge.as_str()

@@ -1,4 +1,4 @@
-//! Input that nobody should send: each a typed refusal at a bounded cost, and the server goes on.
+//! Malformed and oversized input. Each request gets a typed error at a bounded cost, and the server keeps running.
 
 use std::time::Duration;
 
@@ -11,9 +11,9 @@ use raft::env::Clock;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::world::{ADMIN, Answer, OPERATE, READ, World};
+use crate::world::{ADMIN, TestResponse, OPERATE, READ, World};
 
-async fn send(world: &World, verb: &str, path: &str, kind: &str, body: impl Into<Bytes>) -> Answer {
+async fn send(world: &World, verb: &str, path: &str, kind: &str, body: impl Into<Bytes>) -> TestResponse {
     let request = Request::builder()
         .method(verb)
         .uri(path)
@@ -26,12 +26,12 @@ async fn send(world: &World, verb: &str, path: &str, kind: &str, body: impl Into
 }
 
 #[tokio::test]
-async fn bodies() {
+async fn malformed_bodies_are_rejected() {
     let world = World::one().await;
     let json = "application/json";
     let peers = "/meshkit/peers";
     let before = world.leader().handle.view().position();
-    // Told by its length, on both HTTP versions, and with the whole body on its way.
+    // Rejected by its declared length, on both HTTP versions, while the whole body is being sent.
     let large = vec![b' '; (1 << 20) + 1];
     send(&world, "POST", peers, json, large.clone())
         .await
@@ -73,12 +73,12 @@ async fn bodies() {
         .refused(400, "invalid_argument");
     let view = world.leader().handle.view();
     assert_eq!(view.state().mesh.peer_count(), 0);
-    // Only what the rules of the domain refused is in the trail.
+    // Only rejections by domain rules are in the audit trail.
     assert!(view.position().revision.0 - before.revision.0 <= 4);
 }
 
 #[tokio::test]
-async fn paths_queries_and_verbs() {
+async fn malformed_paths_queries_and_verbs_are_rejected() {
     let world = World::one().await;
     for path in [
         "/",
@@ -134,7 +134,7 @@ async fn paths_queries_and_verbs() {
 }
 
 #[tokio::test]
-async fn credentials() {
+async fn invalid_credentials_are_rejected() {
     let world = World::one().await;
     let now_s = raft::testing::SystemClock::default().wall_ms() / 1000;
     let claims =
@@ -156,15 +156,15 @@ async fn credentials() {
         answer.refused(401, code);
         assert_eq!(answer.header("www-authenticate"), "Bearer");
     }
-    let nobody = Request::get("/meshkit/peers")
+    let anonymous = Request::get("/meshkit/peers")
         .header("host", "api")
         .body(Default::default())
         .unwrap();
-    world.h1(1, None, nobody).await.refused(401, "unauthenticated");
+    world.h1(1, None, anonymous).await.refused(401, "unauthenticated");
 }
 
 #[tokio::test]
-async fn a_forged_forwarding_header_is_thrown_away() {
+async fn forged_forwarding_header_is_dropped() {
     let world = World::one().await;
     let form = json!({
         "subject": "root", "scope": "mesh.admin", "proof": "jwt", "transport": "h2", "address": "10.0.0.1:1",
@@ -179,7 +179,7 @@ async fn a_forged_forwarding_header_is_thrown_away() {
         }
         request.body(Full::default()).unwrap()
     };
-    // The sender is judged by its own credential, or for want of one.
+    // The sender is authenticated by its own credential, if it has one.
     let own = world.h1(1, None, request(Some(world.token(READ)))).await.expect(200);
     assert_eq!((&own["principal"], &own["allowed"]), (&json!("alice"), &json!(false)));
     let no_node = [
@@ -187,7 +187,7 @@ async fn a_forged_forwarding_header_is_thrown_away() {
         Some("spiffe://m1/cluster/c2/node/1"),
         Some("spiffe://m2/cluster/c1/node/1"),
         Some("spiffe://m1/peer/c1"),
-        // A good certificate of this very cluster, but nobody has added the node.
+        // A valid certificate of this cluster, but the node is not a member.
         Some("spiffe://m1/cluster/c1/node/2"),
     ];
     for uri in no_node {
@@ -198,7 +198,7 @@ async fn a_forged_forwarding_header_is_thrown_away() {
         .await
         .expect(200);
     assert_eq!(ci["principal"], "ci");
-    // A member forwards the caller's own credential, which says who calls, and writes the header in its one form.
+    // A member must forward the caller's own credential, which determines the principal, and a well-formed header.
     let member = Some("spiffe://m1/cluster/c1/node/1");
     let carried = world.h1(1, member, request(Some(world.token(READ)))).await.expect(200);
     assert_eq!(
@@ -220,7 +220,7 @@ async fn a_forged_forwarding_header_is_thrown_away() {
 }
 
 #[tokio::test]
-async fn heads_and_silence() {
+async fn oversized_heads_and_silent_connections_are_closed() {
     let mut config = Config::default();
     config.deadlines.idle_ms = 300;
     let world = World::new(1, config).await;
@@ -246,7 +246,7 @@ async fn heads_and_silence() {
         Ok(response) => assert_eq!(response.status(), 431),
         Err(error) => assert!(error.is_user() || !error.to_string().is_empty()),
     }
-    // Nothing, half a head, garbage: the connection ends soon.
+    // After no bytes, half a head, or garbage, the connection is closed soon.
     for bytes in [
         &b""[..],
         b"GET /livez HTTP/1.1\r\nhost: a",
@@ -258,12 +258,12 @@ async fn heads_and_silence() {
         let read = tokio::time::timeout(Duration::from_secs(8), stream.read_to_end(&mut rest)).await;
         assert!(read.is_ok(), "{bytes:?} was left hanging");
     }
-    // After all of it the server answers.
+    // The server still responds afterwards.
     assert_eq!(world.h1(1, None, request(1)).await.status, 200);
 }
 
 #[tokio::test]
-async fn more_than_can_be_served_is_refused() {
+async fn requests_over_the_concurrency_limit_are_rejected() {
     let limits = Limits {
         connections_max: 2,
         requests_in_flight_max: 0,
@@ -294,7 +294,7 @@ async fn more_than_can_be_served_is_refused() {
 }
 
 #[tokio::test]
-async fn a_stop_lets_what_is_under_way_end() {
+async fn shutdown_lets_requests_in_flight_finish() {
     let mut world = World::one().await;
     let idle = world.connect(1, None).await;
     let serving = world.nodes[0].serving.take().unwrap();
@@ -306,10 +306,10 @@ async fn a_stop_lets_what_is_under_way_end() {
     drop(idle);
 }
 
-/// A request means one thing, or is refused: what stands in two places agrees, nothing stands twice, and a path has one
-/// reading. Over REST and gRPC alike.
+/// Ambiguous requests are rejected, over both REST and gRPC. Header and body must agree, nothing may be duplicated, and
+/// a path has one spelling.
 #[tokio::test]
-async fn what_can_be_read_in_two_ways_is_refused() {
+async fn ambiguous_requests_are_rejected() {
     let world = World::one().await;
     world.register("p1").await;
     let cordon = "/meshkit/peers/p1:cordon";
@@ -325,7 +325,7 @@ async fn what_can_be_read_in_two_ways_is_refused() {
             .await;
         answer.refused(400, "invalid_argument");
     }
-    // A field that a path takes from the body is not taken from the query, where it would be overlooked.
+    // A method with a body rejects query parameters, which would otherwise be ignored.
     for query in ["dryRun=true", "reason=x", "id=p2"] {
         let path = format!("{cordon}?{query}");
         let answer = world.call(OPERATE, "POST", &path, Some(json!({}))).await;
@@ -349,7 +349,7 @@ async fn what_can_be_read_in_two_ways_is_refused() {
         let answer = world.h1(1, None, two(name, values)).await;
         assert_eq!(answer.status, status, "{name}: {answer:?}");
     }
-    // Nothing but the one form of a path leads to a call, and the scope is that of the call.
+    // Only the canonical form of a path reaches a method, so the method's scope always applies.
     for path in [
         "//meshkit/peers/p1:cordon",
         "/meshkit//peers/p1:cordon",
@@ -362,7 +362,7 @@ async fn what_can_be_read_in_two_ways_is_refused() {
         .call(READ, "POST", "/meshkit/peers/p1%3Acordon", None)
         .await
         .refused(405, "method_not_allowed");
-    // A gRPC path takes gRPC alone.
+    // A gRPC path accepts only gRPC.
     let path = "/meshkit.v1.PeerService/CordonPeer";
     let answer = world.call(OPERATE, "POST", path, Some(json!({ "id": "p1" }))).await;
     answer.refused(404, "not_found");
@@ -370,9 +370,9 @@ async fn what_can_be_read_in_two_ways_is_refused() {
     assert_eq!((&peer["status"], &peer["version"]), (&json!("ACTIVE"), &json!(1)));
 }
 
-/// Selectors that cost or mean too much are refused by name, whatever they are made of; the rest select what they say.
+/// Oversized and malformed selectors are rejected with a short error that names the field.
 #[tokio::test]
-async fn selectors() {
+async fn invalid_selectors_are_rejected() {
     let world = World::one().await;
     world.register("p1").await;
     let many: Vec<String> = (0..33).map(|n| format!("k{n}=v")).collect();
@@ -398,16 +398,17 @@ async fn selectors() {
         assert_eq!(refused["field"], "selector", "{selector}");
         let detail = refused["detail"].as_str().unwrap();
         assert!(detail.len() < 300 && detail.is_ascii(), "{detail}");
-        // Nor does anything come of it where it would drain.
+        // A drain rejects the selector too.
         let body = json!({ "selector": selector, "atOnce": 1 });
         let drain = world.call(OPERATE, "POST", "/meshkit/peers:drain", Some(body)).await;
         drain.refused(400, "invalid_argument");
     }
 }
 
-/// What anybody is told without a credential, and nothing else; what the rest needs is not told apart either.
+/// An anonymous client can read only the public pages. All other requests get the same error, even if the record does
+/// not exist.
 #[tokio::test]
-async fn who_shows_no_credential_learns_nothing() {
+async fn anonymous_clients_can_read_only_public_pages() {
     let world = World::one().await;
     world.register("p1").await;
     let get = |path: &str| {
@@ -425,7 +426,7 @@ async fn who_shows_no_credential_learns_nothing() {
     let mut asked = 0;
     for (path, verbs) in document["paths"].as_object().unwrap() {
         for verb in verbs.as_object().unwrap().keys().filter(|verb| *verb != "parameters") {
-            for id in ["p1", "nobody"] {
+            for id in ["p1", "absent"] {
                 let path = path
                     .replace("{id}", id)
                     .replace("{node}", "1")

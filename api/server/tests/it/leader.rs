@@ -1,4 +1,4 @@
-//! Three nodes: a follower reads, redirects, and carries requests to the leader when asked to.
+//! Three nodes: a follower serves reads, redirects mutations, and forwards them to the leader on request.
 
 use std::time::Duration;
 
@@ -52,7 +52,7 @@ async fn a_follower_redirects_mutations() {
         Some(json!({ "id": "p1", "endpoints": ["h:1"], "dryRun": true })),
     );
     assert_eq!(preview.await.expect(200)["version"], 1);
-    // A refusal by scope is the follower's own.
+    // The follower itself rejects a missing scope.
     world
         .at(follower, READ, "POST", "/meshkit/peers", Some(body))
         .await
@@ -60,7 +60,7 @@ async fn a_follower_redirects_mutations() {
 }
 
 #[tokio::test]
-async fn a_follower_carries_a_request_when_asked() {
+async fn follower_forwards_a_mutation_on_request() {
     let world = World::three().await;
     let follower = world.follower_number();
     let body = json!({ "id": "p1", "endpoints": ["h:1"] });
@@ -99,7 +99,7 @@ async fn a_follower_carries_a_request_when_asked() {
     let status = peers.cordon_peer(missing).await.unwrap_err();
     assert_eq!(Error::from_status(&status).name(), "not_found");
 
-    // The trail names the caller, its own transport and its own request.
+    // The audit trail has the original caller, transport and request id.
     let trail = world
         .at(follower, OBSERVE, "GET", "/meshkit/audit?target=peer/p1", None)
         .await
@@ -114,7 +114,7 @@ async fn a_follower_carries_a_request_when_asked() {
 }
 
 #[tokio::test]
-async fn forwarding_ends_with_the_leader() {
+async fn forwarding_fails_in_time_and_then_follows_the_new_leader() {
     let mut world = World::with_elections().await;
     let (leader, follower) = (world.leader_number(), world.follower_number());
     let serving = world.nodes[usize::try_from(leader).unwrap() - 1]
@@ -131,14 +131,14 @@ async fn forwarding_ends_with_the_leader() {
         )
     };
     send("p1").await.expect(200);
-    // Its API cannot be reached any more, though it leads: a typed refusal in time.
+    // The leader's API becomes unreachable while it still leads. The client gets a typed error in time.
     world.node(leader).stop.cancel();
     serving.await.unwrap();
     world.network.cut(&raft::testing::endpoint(leader).api);
     let answer = send("p2").await;
     assert!(matches!(answer.status.as_u16(), 503 | 504), "{answer:?}");
     assert_eq!(answer.json()["retryable"], true);
-    // Another leads: requests find it.
+    // After a leader change, requests reach the new leader.
     let deadline = tokio::time::Instant::now() + Duration::from_secs(10);
     world
         .node(leader)
@@ -178,7 +178,7 @@ async fn every_node_reads_what_was_written() {
 async fn status_and_leadership() {
     let world = World::with_elections().await;
     let (leader, follower) = (world.leader_number(), world.follower_number());
-    // A follower asks the leader, who alone knows the others' lag.
+    // A follower forwards to the leader, which alone knows the other nodes' lag.
     let status = world
         .at(follower, READ, "GET", "/meshkit/status", None)
         .await
@@ -216,7 +216,7 @@ async fn status_and_leadership() {
         .at(follower, OPERATE, "POST", "/meshkit/peers", Some(body))
         .await
         .expect(200);
-    // A dry run is judged by the same rules, and changes nothing.
+    // A dry run checks the same rules, and changes nothing.
     for (member, status) in [(9, 404_u16), (leader, 200)] {
         let path = format!("/meshkit/members/{member}");
         let dry = world.request(ADMIN, "DELETE", &path, None, &[("mesh-dry-run", "true")]);
@@ -242,7 +242,7 @@ async fn status_and_leadership() {
     let members = members.expect(200);
     assert_eq!(members["removed"], json!([leader]));
     assert_eq!(members["items"].as_array().unwrap().len(), 2);
-    // A removed node is nobody any more.
+    // A removed node can no longer forward requests.
     let uri = format!("spiffe://m1/cluster/c1/node/{leader}");
     let forwarded = http::Request::get("/meshkit/peers")
         .header("host", "api")

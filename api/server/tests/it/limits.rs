@@ -1,4 +1,4 @@
-//! What one caller can hold of a node, and for how long: places, connections, answers that nobody reads.
+//! Limits on the permits, connections and unread responses that one client can hold, and their timeouts.
 
 use std::{future::Future, time::Duration};
 
@@ -14,7 +14,7 @@ use tokio::{
     time::Instant,
 };
 
-use crate::world::{Answer, OBSERVE, OPERATE, READ, World};
+use crate::world::{TestResponse, OBSERVE, OPERATE, READ, World};
 
 const CI: Option<&str> = Some("spiffe://m1/client/ci");
 const SOON: Duration = Duration::from_secs(20);
@@ -24,7 +24,7 @@ async fn metrics(world: &World) -> String {
     String::from_utf8(answer.body.to_vec()).unwrap()
 }
 
-/// Waits until something is so.
+/// Waits until a condition holds.
 async fn until<F: Future<Output = bool>>(what: &str, mut is_so: impl FnMut() -> F) {
     let deadline = Instant::now() + SOON;
     while !is_so().await {
@@ -38,7 +38,7 @@ fn anonymous(verb: &str, path: &str) -> Request<Full<Bytes>> {
     request.body(Full::default()).unwrap()
 }
 
-/// The same request in the form of HTTP/2.
+/// Converts a request to its HTTP/2 form.
 fn over_h2(mut request: Request<Full<Bytes>>) -> Request<Full<Bytes>> {
     *request.uri_mut() = format!("https://api{}", request.uri()).parse().unwrap();
     *request.version_mut() = http::Version::HTTP_2;
@@ -54,7 +54,7 @@ async fn h1(world: &World, uri: Option<&str>) -> http1::SendRequest<Full<Bytes>>
 }
 
 #[tokio::test]
-async fn a_client_that_never_reads_over_h2_loses_its_connection_and_nobody_else_anything() {
+async fn stalled_h2_client_is_disconnected_and_its_permits_are_released() {
     let mut config = Config::default();
     config.limits.requests_in_flight_max = 2;
     config.limits.principal_share_percent = 100;
@@ -63,8 +63,8 @@ async fn a_client_that_never_reads_over_h2_loses_its_connection_and_nobody_else_
     let world = World::new(1, config).await;
     let mut good = h1(&world, None).await;
     let get = || world.request(READ, "GET", "/meshkit/peers", None, &[]);
-    assert_eq!(Answer::read(good.send_request(get()).await.unwrap()).await.status, 200);
-    // Its window takes a few bytes of each answer, and is never opened further.
+    assert_eq!(TestResponse::read(good.send_request(get()).await.unwrap()).await.status, 200);
+    // The client's window accepts a few bytes of each response, and never opens further.
     let stream = TokioIo::new(world.connect(1, None).await);
     let (mut bad, connection) = http2::Builder::new(TokioExecutor::new())
         .initial_stream_window_size(16)
@@ -76,17 +76,17 @@ async fn a_client_that_never_reads_over_h2_loses_its_connection_and_nobody_else_
         bad.send_request(over_h2(get())).await.unwrap(),
         bad.send_request(over_h2(get())).await.unwrap(),
     ];
-    // Answered, and still holding their places.
+    // The responses have started, and still hold their permits.
     assert!(unread.iter().all(|answer| answer.status() == 200));
     let refused = world.h1(1, CI, anonymous("GET", "/meshkit/peers")).await;
     refused.refused(429, "resource_exhausted");
-    // Until the deadline: then the connection goes, and the places come back.
+    // At the write deadline the connection is closed and the permits are released.
     let _ = tokio::time::timeout(SOON, ended).await.unwrap();
-    until("the places were not given back", || async {
+    until("the permits were not released", || async {
         world.call(READ, "GET", "/meshkit/peers", None).await.status == 200
     })
     .await;
-    assert_eq!(Answer::read(good.send_request(get()).await.unwrap()).await.status, 200);
+    assert_eq!(TestResponse::read(good.send_request(get()).await.unwrap()).await.status, 200);
     drop(unread);
     let text = metrics(&world).await;
     assert!(text.contains("meshkit_api_requests_in_flight 1\n"), "{text}");
@@ -103,14 +103,14 @@ async fn a_client_that_never_reads_over_h1_loses_its_connection() {
     config.deadlines.write_ms = 3_000;
     let world = World::new(1, config).await;
     let mut stream = world.connect(1, None).await;
-    // More than the stream takes, so that the server cannot write all of it.
+    // The responses exceed the stream's buffer, so the server cannot write them all.
     let requests = "GET /openapi.json HTTP/1.1\r\nhost: api\r\n\r\n".repeat(20);
     stream.write_all(requests.as_bytes()).await.unwrap();
-    until("the place is held by the answer", || async {
+    until("the response holds the permit", || async {
         world.h1(1, None, anonymous("GET", "/livez")).await.status == 429
     })
     .await;
-    until("the place was not given back", || async {
+    until("the permit was not released", || async {
         world.h1(1, None, anonymous("GET", "/livez")).await.status == 200
     })
     .await;
@@ -126,18 +126,18 @@ async fn a_client_that_never_reads_over_h1_loses_its_connection() {
 }
 
 #[tokio::test]
-async fn connections_that_prove_nothing_are_few_and_short() {
+async fn unauthenticated_connections_are_limited_in_number_and_time() {
     let mut config = Config::default();
     config.limits.connections_per_address_anonymous_max = 2;
     config.deadlines.idle_anonymous_ms = 2_000;
     let world = World::new(1, config).await;
     let mut known = h1(&world, None).await;
     let get = || world.request(READ, "GET", "/meshkit/peers", None, &[]);
-    assert_eq!(Answer::read(known.send_request(get()).await.unwrap()).await.status, 200);
-    // The share is for those who have not shown a credential; a health check is none.
+    assert_eq!(TestResponse::read(known.send_request(get()).await.unwrap()).await.status, 200);
+    // The quota applies to unauthenticated connections, and a health check does not authenticate one.
     let mut one = h1(&world, None).await;
     assert_eq!(
-        Answer::read(one.send_request(anonymous("GET", "/livez")).await.unwrap())
+        TestResponse::read(one.send_request(anonymous("GET", "/livez")).await.unwrap())
             .await
             .status,
         200
@@ -153,16 +153,16 @@ async fn connections_that_prove_nothing_are_few_and_short() {
     let mut rest = Vec::new();
     let closed = tokio::time::timeout(SOON, three.read_to_end(&mut rest)).await.unwrap();
     assert!(closed.is_err() || rest.is_empty());
-    // One of them shows a credential, and there is room for another.
-    assert_eq!(Answer::read(one.send_request(get()).await.unwrap()).await.status, 200);
+    // One connection authenticates, which makes room for another.
+    assert_eq!(TestResponse::read(one.send_request(get()).await.unwrap()).await.status, 200);
     assert_eq!(world.h1(1, None, anonymous("GET", "/livez")).await.status, 200);
-    // Who has shown none is not kept for long; who has, is.
+    // The unauthenticated connection times out soon, and the authenticated one stays open.
     tokio::time::timeout(SOON, two.read_to_end(&mut rest))
         .await
         .unwrap()
         .unwrap();
-    assert_eq!(Answer::read(known.send_request(get()).await.unwrap()).await.status, 200);
-    assert_eq!(Answer::read(one.send_request(get()).await.unwrap()).await.status, 200);
+    assert_eq!(TestResponse::read(known.send_request(get()).await.unwrap()).await.status, 200);
+    assert_eq!(TestResponse::read(one.send_request(get()).await.unwrap()).await.status, 200);
     let text = metrics(&world).await;
     assert!(
         text.contains(r#"meshkit_api_connections_cut_total{reason="address"} 1"#),
@@ -171,7 +171,7 @@ async fn connections_that_prove_nothing_are_few_and_short() {
 }
 
 #[tokio::test]
-async fn one_principal_has_a_share() {
+async fn one_principal_is_limited_to_its_share_of_permits() {
     let limits = Limits {
         requests_in_flight_max: 8,
         long_polls_max: 4,
@@ -198,7 +198,7 @@ async fn one_principal_has_a_share() {
     let poll = || world.request(READ, "GET", &path, None, &[]);
     let mut waiting = h1(&world, None).await;
     let first = tokio::spawn(waiting.send_request(poll()));
-    // Alice waits once, and can wait no second time.
+    // Alice's first long poll uses up her share.
     let short = path.replace("30s", "0.05s");
     until("the second poll is refused", || async {
         world.call(READ, "GET", &short, None).await.status == StatusCode::TOO_MANY_REQUESTS
@@ -214,11 +214,11 @@ async fn one_principal_has_a_share() {
     assert_eq!(problem["limit"], "1");
     assert!(problem["hint"].as_str().is_some_and(|hint| !hint.is_empty()));
     assert_eq!(refused.header("retry-after"), "1");
-    // Somebody else can.
+    // Another principal can still poll.
     let other = Request::get(&short).header("host", "api");
     let answer = world.h1(1, CI, other.body(Full::default()).unwrap()).await;
     assert_eq!(answer.expect(200)["version"], version);
-    // Requests likewise: a second one that is held open uses alice's share up.
+    // Requests have a share too: a second open one uses up alice's.
     let body = http_body_util::StreamBody::new(futures::stream::pending::<
         Result<http_body::Frame<Bytes>, std::convert::Infallible>,
     >());
@@ -236,10 +236,10 @@ async fn one_principal_has_a_share() {
     let answer = world.call(READ, "GET", "/meshkit/peers", None).await;
     answer.refused(429, "rate_limited");
     assert_eq!(world.h1(1, CI, anonymous("GET", "/meshkit/peers")).await.status, 200);
-    // What is left behind gives its place back.
+    // An abandoned request releases its permit.
     held.abort();
     drop(sender);
-    until("the place was not given back", || async {
+    until("the permit was not released", || async {
         world.call(READ, "GET", "/meshkit/peers", None).await.status == 200
     })
     .await;
@@ -247,16 +247,16 @@ async fn one_principal_has_a_share() {
 }
 
 #[tokio::test]
-async fn those_without_a_credential_take_no_place_of_those_with_one() {
+async fn anonymous_requests_do_not_use_the_permits_of_authenticated_ones() {
     let mut config = Config::default();
     config.limits.requests_in_flight_anonymous_max = 1;
     config.deadlines.drain_ms = 60_000;
     let world = World::new(1, config).await;
-    // A refused request whose body does not end is read away, in the only place that there is for such.
+    // Draining a rejected request's endless body holds the only anonymous permit.
     let mut slow = world.connect(1, None).await;
     let head = b"POST /meshkit/peers HTTP/1.1\r\nhost: api\r\ncontent-length: 10\r\n\r\n{";
     slow.write_all(head).await.unwrap();
-    until("the place is taken", || async {
+    until("the permit is taken", || async {
         world.h1(1, None, anonymous("GET", "/livez")).await.status == 429
     })
     .await;
@@ -270,29 +270,29 @@ async fn those_without_a_credential_take_no_place_of_those_with_one() {
         .refused(401, "unauthenticated");
     assert_eq!(world.call(READ, "GET", "/meshkit/peers", None).await.status, 200);
     drop(slow);
-    until("the place was not given back", || async {
+    until("the permit was not released", || async {
         world.h1(1, None, anonymous("GET", "/livez")).await.status == 200
     })
     .await;
 }
 
 #[tokio::test]
-async fn a_panic_costs_one_request_its_answer() {
+async fn panic_fails_only_its_own_request() {
     let world = World::one().await;
     *world.node(1).facts.broken.lock() = true;
     let mut connection = h1(&world, None).await;
     let status = || world.request(READ, "GET", "/meshkit/status", None, &[]);
-    let broken = Answer::read(connection.send_request(status()).await.unwrap()).await;
+    let broken = TestResponse::read(connection.send_request(status()).await.unwrap()).await;
     let problem = broken.refused(500, "internal");
     assert!(!problem.to_string().contains("told to"), "{problem}");
     let get = world.request(READ, "GET", "/meshkit/peers", None, &[]);
     assert_eq!(
-        Answer::read(connection.send_request(get).await.unwrap()).await.status,
+        TestResponse::read(connection.send_request(get).await.unwrap()).await.status,
         200
     );
     *world.node(1).facts.broken.lock() = false;
     assert_eq!(
-        Answer::read(connection.send_request(status()).await.unwrap())
+        TestResponse::read(connection.send_request(status()).await.unwrap())
             .await
             .status,
         200
@@ -358,7 +358,7 @@ async fn another_sites_page_cannot_use_a_browsers_certificate() {
         assert_eq!(refused.refused(400, "invalid_argument")["field"], field, "{value}");
         let refused = world.h2(1, CI, register("p1", Some((name, value)))).await;
         assert_eq!(refused.refused(400, "invalid_argument")["field"], field, "{value}");
-        // Reading tells the page nothing: the browser keeps the answer from it.
+        // A read is allowed, because the browser hides the response from the foreign page.
         let mut read = anonymous("GET", "/meshkit/peers");
         read.headers_mut().insert(name, value.parse().unwrap());
         assert_eq!(world.h1(1, CI, read).await.expect(200)["items"], json!([]));
@@ -374,7 +374,7 @@ async fn another_sites_page_cannot_use_a_browsers_certificate() {
         .await
         .expect(200);
     world.h1(1, CI, register("p2", None)).await.expect(200);
-    // A token is the page's own.
+    // A request with a token is allowed from any origin, because the page added the token itself.
     let mut own = register("p3", Some(("origin", "https://console.example")));
     let bearer = format!("Bearer {}", world.token(OPERATE)).parse().unwrap();
     own.headers_mut().insert("authorization", bearer);

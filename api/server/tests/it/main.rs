@@ -1,9 +1,9 @@
-//! The API over a real cluster in one process: three nodes on simulated disks and streams in memory.
+//! Tests of the API over a real in-process cluster, with simulated disks and in-memory streams.
 
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
-    reason = "a test says what it expects by failing"
+    reason = "tests report failures by panicking"
 )]
 
 mod access;

@@ -48,13 +48,13 @@ async fn a_long_poll_sees_the_change_on_every_node() {
         .expect(200);
     assert!(began.elapsed() >= Duration::from_millis(250), "{:?}", began.elapsed());
     assert_eq!(same["version"], version);
-    // What has changed already is answered at once.
+    // A poll for an older version returns immediately.
     let began = Instant::now();
     poll(2, &format!("waitVersion={}&timeout=20s", version - 1))
         .await
         .expect(200);
     assert!(began.elapsed() < Duration::from_secs(5));
-    // A change wakes the poll, wherever it waits.
+    // A change wakes the poll on any node.
     let query = format!("waitVersion={version}&timeout=20s");
     let change = async {
         tokio::time::sleep(Duration::from_millis(200)).await;
@@ -79,7 +79,7 @@ async fn a_long_poll_sees_the_change_on_every_node() {
             at - changed
         );
     }
-    // An operation that has ended is answered at once, whatever is waited for.
+    // A poll of a finished operation returns immediately, for any version.
     let began = Instant::now();
     poll(1, "waitVersion=99&timeout=20s").await.expect(200);
     assert!(began.elapsed() < Duration::from_secs(5));
@@ -132,7 +132,7 @@ async fn long_polls_are_bounded() {
         .call(READ, "GET", "/meshkit/operations/NO!", None)
         .await
         .refused(400, "invalid_argument");
-    // The caller's own deadline ends a poll as well, with an answer.
+    // The caller's own deadline also ends a poll, with a normal response.
     let path = format!(
         "/meshkit/operations/{name}?waitVersion={}&timeout=20s",
         operation["version"]

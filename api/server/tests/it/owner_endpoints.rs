@@ -18,8 +18,8 @@ async fn patch(world: &World, peer: &str, body: Value) {
 /// Opens a watch and checks its snapshot. Returns the watch and the snapshot's token.
 async fn open(world: &World, path: &str) -> (Events, String) {
     let mut events = Events::of(world, 1, path).await;
-    assert_eq!(events.happens().await.name, "begun");
-    let snapshot = events.happens().await;
+    assert_eq!(events.next_non_progress().await.name, "begun");
+    let snapshot = events.next_non_progress().await;
     let first = &snapshot.data["snapshot"]["items"][0]["shard"];
     assert_eq!(first["ownerEndpoints"], json!(["h:1"]), "{snapshot:?}");
     (events, snapshot.id.unwrap())
@@ -54,11 +54,11 @@ async fn endpoint_changes_reach_live_and_resumed_watches_that_ask_for_them() {
     patch(&world, "p1", json!({ "endpoints": ["new:1"] })).await;
     hold(&world, "orders/0", "pause").await;
 
-    let notice = live.happens().await;
+    let notice = live.next_non_progress().await;
     let expected = json!([{ "peer": "p1", "endpoints": ["new:1"] }]);
     assert_eq!(notice.data["unit"]["endpointChanges"], expected);
     for events in [&mut live, &mut plain] {
-        let paused = events.happens().await.data;
+        let paused = events.next_non_progress().await.data;
         for side in ["before", "after"] {
             let shard = &paused["unit"]["changes"][0][side]["shard"];
             assert_eq!(shard["ownerEndpoints"], json!(["new:1"]), "{paused}");
@@ -66,8 +66,8 @@ async fn endpoint_changes_reach_live_and_resumed_watches_that_ask_for_them() {
     }
     drop(live);
     let mut resumed = Events::of(&world, 1, &format!("{following}&token={token}")).await;
-    assert_eq!(resumed.happens().await.name, "begun");
-    assert_eq!(resumed.happens().await, notice);
+    assert_eq!(resumed.next_non_progress().await.name, "begun");
+    assert_eq!(resumed.next_non_progress().await, notice);
 
     // The plain watch may have missed endpoint changes, so its token must not continue this one.
     let path = format!("{following}&token={plain_token}");

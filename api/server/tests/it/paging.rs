@@ -1,4 +1,4 @@
-//! Lists page over one revision, on any node, while the mesh moves.
+//! Lists show one revision on all pages, on any node, while the mesh changes.
 
 use meshkit_api_server::{
     Config, Limits,
@@ -18,7 +18,7 @@ fn ids(list: &Value) -> Vec<String> {
         .collect()
 }
 
-/// Pages through peers at `node(page)` while everything is changed between the pages.
+/// Pages through peers at `node(page)`, and changes the peers between pages.
 async fn pages(world: &World, node: impl Fn(usize) -> u64) {
     for at in 0..10 {
         world.register(&format!("p{at}")).await;
@@ -42,7 +42,7 @@ async fn pages(world: &World, node: impl Fn(usize) -> u64) {
         if cursor.is_empty() {
             break;
         }
-        // What was shown goes, what is to be shown changes, and more comes in between.
+        // Deletes a peer already returned, changes peers not yet returned, and inserts a new one.
         let gone = format!("/meshkit/peers/p{page}");
         world.at(leader, ADMIN, "DELETE", &gone, None).await.expect(200);
         world
@@ -72,7 +72,7 @@ async fn pages_of_many_nodes_show_one_revision() {
 }
 
 #[tokio::test]
-async fn pages_are_rebuilt_where_nothing_is_kept() {
+async fn pages_are_rebuilt_from_history_if_no_state_is_pinned() {
     let limits = Limits {
         pinned_lists_max: 0,
         ..Limits::default()
@@ -116,7 +116,7 @@ async fn filters_select() {
 }
 
 #[tokio::test]
-async fn cursors_of_others_are_refused() {
+async fn cursors_of_other_queries_are_rejected() {
     let world = World::one().await;
     for id in ["a", "b", "c"] {
         world.register(id).await;
@@ -145,8 +145,8 @@ async fn cursors_of_others_are_refused() {
         .refused(400, "token_mismatch");
 }
 
-/// Lists with the settings that the first release put into their cursors. Nodes of two releases take each other's cursors,
-/// so none of these ever changes.
+/// Lists with the filter parameters that the first release put into their cursors. They must never change, because
+/// nodes of different releases accept each other's cursors.
 const RELEASED: [(&str, &str, &[&str]); 11] = [
     (
         "/meshkit/peers?status=active&cluster=c1&selector=zone",
@@ -186,7 +186,7 @@ const RELEASED: [(&str, &str, &[&str]); 11] = [
 ];
 
 #[tokio::test]
-async fn cursors_of_the_first_release_are_taken() {
+async fn cursors_of_the_first_release_are_accepted() {
     let world = World::one().await;
     for id in ["a", "b"] {
         world.register(id).await;
@@ -211,7 +211,7 @@ async fn cursors_of_the_first_release_are_taken() {
 }
 
 #[tokio::test]
-async fn the_trail_pages_both_ways() {
+async fn audit_trail_pages_in_both_directions() {
     let world = World::one().await;
     for at in 0..10 {
         world.register(&format!("p{at}")).await;
@@ -239,7 +239,7 @@ async fn the_trail_pages_both_ways() {
     assert_eq!(backwards, forwards);
     assert_eq!(all("afterRevision=8").await, [9, 10, 11]);
     assert_eq!(all("target=peer/p3").await, [5]);
-    assert_eq!(all("actor=nobody").await, [0; 0]);
+    assert_eq!(all("actor=absent").await, [0; 0]);
     assert_eq!(all("outcome=rejected").await, [0; 0]);
     assert_eq!(all("action=peers.register&actor=alice&outcome=applied").await.len(), 10);
 }
@@ -247,7 +247,7 @@ async fn the_trail_pages_both_ways() {
 #[tokio::test]
 async fn a_page_fits_into_one_message() {
     let world = World::one().await;
-    // Each about 32 KiB: a hundred are more than clients take in one message.
+    // Each peer is about 32 KiB, so a hundred exceed the size of one page.
     let fat = "x".repeat(256);
     let labels: std::collections::BTreeMap<String, &str> =
         (0..64).map(|at| (format!("k{at}{fat:.240}"), &*fat)).collect();

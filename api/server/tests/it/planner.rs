@@ -14,14 +14,14 @@ use statemachine::{
 };
 use tokio::time::Instant;
 
-use crate::world::Listening;
+use crate::world::TestPresence;
 
 /// A third party's scorer that every test node claims to have.
 pub const EXTRA_SCORER: &str = "disk";
 
 pub struct Planner {
     pub handle: Handle,
-    pub presence: Arc<Listening>,
+    pub presence: Arc<TestPresence>,
 }
 
 impl Planner {

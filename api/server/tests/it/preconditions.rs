@@ -1,4 +1,4 @@
-//! Every refused precondition names the rule, what was measured, the limit, and how to go on (R3, M5).
+//! Every failed precondition reports its rule, the measured value, the limit and a hint (R3, M5).
 
 #[path = "../../../../statemachine/tests/it/rejection_samples.rs"]
 mod rejection_samples;
@@ -40,10 +40,10 @@ fn rejections_and_the_table_of_codes_agree_on_retryable() {
 }
 
 #[test]
-fn every_refused_precondition_says_what_was_measured_and_how_to_go_on() {
+fn every_failed_precondition_has_measured_value_limit_and_hint() {
     let memberships = memberships();
     let names: BTreeSet<_> = memberships.iter().map(Error::name).collect();
-    // These two are made where they are found, by the one constructor that rules have.
+    // The services build these two themselves, with `Error::rule`.
     let made = ["learner_lagging", "upgrade_incomplete"];
     for rule in error::RULES {
         assert!(names.contains(rule) || made.contains(rule), "{rule} without a sample");

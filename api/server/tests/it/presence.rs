@@ -6,7 +6,7 @@ use statemachine::{ObservePeers, PeerId, record::Health};
 
 use crate::{
     shards::{get, hold, populated, propose},
-    world::{Answer, READ, World},
+    world::{TestResponse, READ, World},
 };
 
 /// Returns four live peers. `p2` owns shards 1, 5 and 9 of `orders`.
@@ -17,7 +17,7 @@ async fn alive() -> World {
     world
 }
 
-pub async fn beat(world: &World, peer: &str, body: Value) -> Answer {
+pub async fn beat(world: &World, peer: &str, body: Value) -> TestResponse {
     let expiry = SystemClock::default().wall_ms() / 1000 + 3600;
     let subject = format!("spiffe://m1/peer/{peer}");
     let claims = json!({ "iss": "tests", "aud": "m1", "sub": subject, "exp": expiry, "scope": "mesh.peer" });

@@ -1,4 +1,4 @@
-//! REST: the documented forms, headers and refusals.
+//! REST: the documented forms, headers and errors.
 
 use serde_json::json;
 
@@ -53,7 +53,7 @@ async fn a_peer_from_registration_to_removal() {
         .await
         .expect(200);
     assert_eq!(cordoned["status"], "CORDONED");
-    // Again succeeds and changes nothing.
+    // Repeating it succeeds and changes nothing.
     let same = world
         .call(OPERATE, "POST", "/meshkit/peers/p1:cordon", None)
         .await
@@ -185,7 +185,7 @@ async fn conditions_and_conditional_reads() {
 }
 
 #[tokio::test]
-async fn a_dry_run_is_the_commit_that_follows() {
+async fn dry_run_predicts_the_following_commit() {
     let world = World::one().await;
     world.register("p1").await;
     let drain = "/meshkit/peers/p1:drain";
@@ -194,7 +194,7 @@ async fn a_dry_run_is_the_commit_that_follows() {
         .await;
     let mut would = preview.expect(200);
     assert_eq!(preview.header("mesh-dry-run"), "true");
-    assert_eq!(preview.header("mesh-preview-bin"), "", "it is in the document");
+    assert_eq!(preview.header("mesh-preview-bin"), "", "REST has the preview in the body");
     let seen = would.as_object_mut().unwrap().remove("preview").unwrap();
     assert_eq!(
         (&seen["accepted"], seen["truncated"].as_bool()),
@@ -236,7 +236,7 @@ async fn a_dry_run_is_the_commit_that_follows() {
         .call(OPERATE, "POST", drain, late)
         .await
         .refused(412, "revision_mismatch");
-    // What a dry run refuses, the commit refuses; nothing is recorded.
+    // A dry run rejects what a commit would reject, and records nothing.
     let before = world.leader().handle.view().position();
     let refused = Some(json!({ "dryRun": true }));
     let refused = world
@@ -256,7 +256,7 @@ async fn a_dry_run_is_the_commit_that_follows() {
 }
 
 #[tokio::test]
-async fn a_retry_is_answered_from_its_first_attempt() {
+async fn retry_replays_the_first_attempt() {
     let world = World::one().await;
     let register = |id: &str| Some(json!({ "id": id, "endpoints": ["h:1"] }));
     let peers = "/meshkit/peers";
@@ -281,7 +281,7 @@ async fn a_retry_is_answered_from_its_first_attempt() {
         .with(OPERATE, "POST", peers, register("p2"), &[("idempotency-key", "k1")])
         .await;
     other.refused(422, "idempotency_key_reused");
-    // A refusal is repeated as well.
+    // A rejection is replayed as well.
     let refused = world
         .with(OPERATE, "POST", peers, register("p1"), &[("idempotency-key", "k2")])
         .await;
@@ -354,7 +354,7 @@ async fn each_call_needs_its_scope() {
 }
 
 #[tokio::test]
-async fn pages_that_are_no_calls() {
+async fn probes_openapi_and_metrics_are_served() {
     let world = World::one().await;
     for path in ["/livez", "/readyz"] {
         let request = http::Request::get(path)
@@ -379,7 +379,7 @@ async fn pages_that_are_no_calls() {
         text.contains(r#"meshkit_api_requests_total{action="livez",api="rest",transport="h1",code="ok"} 1"#),
         "{text}"
     );
-    // Consensus stops: the process still answers.
+    // The process still responds after Raft stops.
     world
         .leader()
         .handle
@@ -400,7 +400,7 @@ async fn pages_that_are_no_calls() {
 }
 
 #[tokio::test]
-async fn no_space_refuses_mutations_alone() {
+async fn no_space_rejects_only_mutations() {
     let world = World::one().await;
     world.register("p1").await;
     *world.node(1).facts.full.lock() = true;

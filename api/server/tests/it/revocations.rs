@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::{
     sessions::Browser,
     watches::Events,
-    world::{ADMIN, Answer, World},
+    world::{ADMIN, TestResponse, World},
 };
 
 const REVOKE: &str = "/meshkit/credentials:revoke";
@@ -30,7 +30,7 @@ fn token(world: &World, subject: &str, more: &Value) -> String {
 }
 
 /// Sends a POST if there is a body, or else a GET.
-async fn send(world: &World, token: &str, path: &str, body: Option<Value>) -> Answer {
+async fn send(world: &World, token: &str, path: &str, body: Option<Value>) -> TestResponse {
     let verb = if body.is_some() { "POST" } else { "GET" };
     let mut request = world.request(ADMIN, verb, path, body, &[]);
     let bearer = format!("Bearer {token}").parse().unwrap();

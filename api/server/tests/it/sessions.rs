@@ -1,5 +1,5 @@
-//! Sessions of browsers: a token is traded for a cookie that is good on every node, changes nothing by itself, and can be
-//! taken away everywhere at once.
+//! Browser sessions. A token is exchanged for a cookie that is valid on every node, needs a CSRF token for changes, and
+//! can be revoked everywhere.
 
 use bytes::Bytes;
 use http::Request;
@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::{
     watches::Events,
-    world::{ADMIN, Answer, OBSERVE, OPERATE, READ, World},
+    world::{ADMIN, TestResponse, OBSERVE, OPERATE, READ, World},
 };
 
 /// A browser that has signed in.
@@ -61,11 +61,11 @@ impl Browser {
         request.body(Full::new(Bytes::from(body))).unwrap()
     }
 
-    async fn get(&self, world: &World, node: u64, path: &str) -> Answer {
+    async fn get(&self, world: &World, node: u64, path: &str) -> TestResponse {
         world.h1(node, None, self.request("GET", path, None, &[])).await
     }
 
-    async fn send(&self, world: &World, node: u64, verb: &str, path: &str, body: Option<Value>) -> Answer {
+    async fn send(&self, world: &World, node: u64, verb: &str, path: &str, body: Option<Value>) -> TestResponse {
         let headers = [
             ("mesh-csrf-token", self.csrf.as_str()),
             ("sec-fetch-site", "same-origin"),
@@ -79,12 +79,12 @@ fn peer(id: &str) -> Option<Value> {
 }
 
 #[tokio::test]
-async fn a_cookie_is_good_on_every_node_and_its_page_alone_changes_things() {
+async fn session_works_on_every_node_and_mutations_need_the_csrf_token() {
     let world = World::three().await;
     let (leader, follower) = (world.leader_number(), world.follower_number());
     let browser = Browser::sign_in(&world, follower, OPERATE).await;
     for node in 1..=3 {
-        // Right away, also on nodes that have not applied it yet.
+        // The session works immediately, even on nodes that have not applied it yet.
         let session = browser.get(&world, node, "/meshkit/session").await;
         assert_eq!(session.header("cache-control"), "no-store");
         let session = session.expect(200);
@@ -93,7 +93,7 @@ async fn a_cookie_is_good_on_every_node_and_its_page_alone_changes_things() {
         let can = browser.get(&world, node, "/meshkit/auth/can-i?what=peers.drain").await;
         assert_eq!(can.expect(200)["method"], "session");
     }
-    // A mutation needs what the page knows, and comes from no other page; a follower carries it on.
+    // A mutation needs the CSRF token and the same origin. A follower forwards it.
     let path = "/meshkit/peers";
     for (headers, named) in [
         (vec![], "Mesh-Csrf-Token"),
@@ -114,14 +114,14 @@ async fn a_cookie_is_good_on_every_node_and_its_page_alone_changes_things() {
     let registered = browser.send(&world, follower, "POST", path, peer("p1")).await;
     assert_eq!(registered.expect(200)["id"], "p1");
     browser.send(&world, leader, "POST", path, peer("p2")).await.expect(200);
-    // What changes nothing of the mesh is guarded all the same, and so is what another site opens.
+    // The checks also cover cross-site reads, and requests that change only the session.
     let cross = browser.request("GET", "/meshkit/peers", None, &[("sec-fetch-site", "cross-site")]);
     world.h1(leader, None, cross).await.refused(400, "invalid_argument");
     let bare = browser.request("DELETE", "/meshkit/session", None, &[]);
     world.h1(leader, None, bare).await.refused(400, "invalid_argument");
     let more = browser.send(&world, leader, "DELETE", "/meshkit/peers/p1", None).await;
     more.refused(403, "scope_missing");
-    // The trail names the subject and the session, and holds nothing that could be used.
+    // The audit trail names the subject and the session, and contains no secret.
     let trail = world
         .at(leader, OBSERVE, "GET", "/meshkit/audit?includeCanonical=true", None)
         .await;
@@ -174,7 +174,7 @@ async fn an_ended_session_is_ended_on_every_node_with_its_watches() {
         other.get(&world, node, "/meshkit/peers").await.expect(200);
     }
     let last = loop {
-        let event = mine.next().await.expect("it says why it ends");
+        let event = mine.next().await.expect("the watch must end with an error event");
         if event.name != "progress" {
             break event;
         }
@@ -184,7 +184,7 @@ async fn an_ended_session_is_ended_on_every_node_with_its_watches() {
         ("error", &json!("credential_expired"))
     );
     assert_eq!(others.next().await.unwrap().name, "progress");
-    // All sessions of a principal: of others only as admin, of oneself always.
+    // Revoking another principal's sessions requires an admin. Any principal may revoke its own.
     let revoke = |body: Value| Some(body);
     let of_alice = revoke(json!({ "principal": "alice", "reason": "laptop lost" }));
     let ci = Some("spiffe://m1/client/ci");
@@ -200,15 +200,15 @@ async fn an_ended_session_is_ended_on_every_node_with_its_watches() {
         .get(&world, follower, "/meshkit/peers")
         .await
         .refused(401, "unauthenticated");
-    let nobody = revoke(json!({ "principal": "bob" }));
+    let without_sessions = revoke(json!({ "principal": "bob" }));
     let none = world
-        .at(leader, ADMIN, "POST", "/meshkit/sessions:revoke", nobody)
+        .at(leader, ADMIN, "POST", "/meshkit/sessions:revoke", without_sessions)
         .await;
     assert_eq!(none.expect(200)["ended"], 0);
 }
 
 #[tokio::test]
-async fn a_session_lasts_no_longer_than_it_may() {
+async fn session_lifetime_is_limited_by_config_and_token() {
     let config = Config {
         session_max_s: 600,
         ..Config::default()
@@ -233,7 +233,7 @@ async fn a_session_lasts_no_longer_than_it_may() {
         .await
         .0
         .refused(400, "invalid_argument");
-    // Not longer than the token, and never by way of anything but a token.
+    // A session does not outlive its token, and only a token can start one.
     let exp = std::time::SystemTime::now()
         .duration_since(std::time::UNIX_EPOCH)
         .unwrap()
@@ -261,7 +261,7 @@ async fn a_session_lasts_no_longer_than_it_may() {
         .send(&world, 1, "POST", "/meshkit/session", Some(json!({})))
         .await;
     again.refused(400, "invalid_argument");
-    // An altered cookie is nobody's, whatever else came with the request but a token.
+    // An altered cookie is rejected, unless the request also has a token.
     for cookie in [
         "__Host-meshkit-session=",
         "__Host-meshkit-session=AAAA",
@@ -286,7 +286,7 @@ async fn a_session_lasts_no_longer_than_it_may() {
         .get(&world, 1, "/meshkit/peers")
         .await
         .refused(401, "unauthenticated");
-    // A request without one has none to show or to end.
+    // A request without a cookie has no session to show or end.
     world
         .call(READ, "GET", "/meshkit/session", None)
         .await
@@ -295,7 +295,7 @@ async fn a_session_lasts_no_longer_than_it_may() {
         .call(READ, "DELETE", "/meshkit/session", None)
         .await
         .refused(400, "invalid_argument");
-    // The seventeenth ends the oldest: a browser that signs in over and over fills nothing up.
+    // The seventeenth session ends the oldest, so repeated sign-ins cannot grow the state.
     let oldest = Browser::sign_in(&world, 1, READ).await;
     for _ in 0..16 {
         Browser::sign_in(&world, 1, READ).await;
@@ -306,15 +306,15 @@ async fn a_session_lasts_no_longer_than_it_may() {
         .refused(401, "unauthenticated");
 }
 
-/// Nobody gets a browser to use a session that they know, nor one's rights mixed with another's.
+/// A client cannot plant a known session in a browser, or combine the rights of two credentials.
 #[tokio::test]
-async fn a_session_is_never_given_adopted_or_mixed() {
+async fn sessions_cannot_be_fixated_or_mixed() {
     let world = World::one().await;
     let (admin, reader) = (
         Browser::sign_in(&world, 1, ADMIN).await,
         Browser::sign_in(&world, 1, READ).await,
     );
-    // Fixation: a cookie that came along is not what the new session goes by, whether there is such a session or not.
+    // Session fixation: signing in ignores an existing cookie, valid or not.
     for planted in [
         reader.cookie.clone(),
         format!("{}={}", "__Host-meshkit-session", "A".repeat(43)),
@@ -327,8 +327,8 @@ async fn a_session_is_never_given_adopted_or_mixed() {
         assert_ne!(given, planted);
     }
     let known = reader.get(&world, 1, "/meshkit/session").await.expect(200);
-    assert_eq!(known["scopes"], json!(["mesh.read"]), "the planted one is what it was");
-    // What one page knows is of no use beside another's cookie.
+    assert_eq!(known["scopes"], json!(["mesh.read"]), "the planted session must be unchanged");
+    // One session's CSRF token does not work with another session's cookie.
     let request = admin.request(
         "POST",
         "/meshkit/peers",
@@ -337,18 +337,18 @@ async fn a_session_is_never_given_adopted_or_mixed() {
     );
     let refused = world.h1(1, None, request).await.refused(400, "invalid_argument");
     assert_eq!(refused["field"], "Mesh-Csrf-Token");
-    // Two cookies are nobody's.
+    // A request with two cookies is rejected.
     let both = format!("{}; {}", reader.cookie, admin.cookie);
     let mut request = reader.request("GET", "/meshkit/peers", None, &[]);
     request.headers_mut().insert("cookie", both.parse().unwrap());
     world.h1(1, None, request).await.refused(401, "unauthenticated");
-    // Whoever shows a token acts by the token alone, with less or with more.
+    // A token overrides the cookie, with fewer rights or with more.
     for (scope, status) in [(READ, 403), (OPERATE, 200)] {
         let mut request = world.request(scope, "POST", "/meshkit/peers", peer("p2"), &[]);
         request.headers_mut().insert("cookie", admin.cookie.parse().unwrap());
         assert_eq!(world.h1(1, None, request).await.status, status, "{scope}");
     }
-    // What a form of another site can send is no request: neither its media types nor a method in a header.
+    // The media types of cross-site forms are rejected, and a method override header is ignored.
     for kind in [
         "text/plain",
         "application/x-www-form-urlencoded",

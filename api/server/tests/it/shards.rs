@@ -1,5 +1,5 @@
-//! Namespaces and shards: who is asked what of them, as they are and as they were. Shards are made here as the controller
-//! makes them.
+//! Reads and changes of namespaces and shards, current and historical. The tests create shards with the controller's
+//! commands.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -40,7 +40,7 @@ async fn register(world: &World, id: &str, zone: &str, tier: &str) {
     post(world, OPERATE, "/meshkit/peers", peer).await;
 }
 
-/// A namespace whose shards are owned by these in turn, with the next one as the copy.
+/// Creates a namespace whose shards are assigned to `owners` round-robin, each with the next owner as its replica.
 async fn namespace(world: &World, id: &str, owners: &[&str], shards: u32) {
     let made = json!({ "id": id, "shards": shards, "replicas": 1, "policy": { "movesMax": 4, "step": "30s" } });
     let made = post(world, ADMIN, "/meshkit/namespaces", made).await;
@@ -70,7 +70,7 @@ async fn namespace(world: &World, id: &str, owners: &[&str], shards: u32) {
     );
 }
 
-/// Four peers in two zones, two namespaces of 12 and 6 shards.
+/// Starts a mesh with four peers in two zones, and two namespaces of 12 and 6 shards.
 pub async fn populated() -> World {
     let world = World::one().await;
     for (id, zone, tier) in [
@@ -90,7 +90,7 @@ fn name(shard: &Value) -> String {
     format!("{}/{}", shard["namespace"].as_str().unwrap(), shard["shard"])
 }
 
-/// All pages of a list, a few at a time.
+/// Reads all pages of a list, five items at a time.
 async fn listed(world: &World, query: &str) -> Vec<Value> {
     let (mut all, mut cursor) = (Vec::new(), String::new());
     loop {
@@ -167,13 +167,13 @@ async fn lists_select_and_order() {
 }
 
 #[tokio::test]
-async fn pages_show_one_revision_and_one_question() {
+async fn pages_show_one_revision_and_cursors_are_bound_to_the_query() {
     let world = populated().await;
     for sort in ["id", "owner", "changed"] {
         let first = get(&world, &format!("/meshkit/shards?limit=7&sort={sort}")).await;
         let whole = get(&world, &format!("/meshkit/shards?limit=1000&sort={sort}")).await;
         let cursor = first["nextCursor"].as_str().unwrap();
-        // What comes later is not in it.
+        // Later changes must not appear in the list.
         let verb = if sort == "owner" { "resume" } else { "pause" };
         for shard in ["orders/1", "orders/11", "users/4"] {
             hold(&world, shard, verb).await;
@@ -229,9 +229,9 @@ async fn an_unchanged_page_is_not_sent_again() {
     }
 }
 
-/// S5: what is kept of a page is what would be made anew, whatever has changed since.
+/// S5: a cached page equals a freshly built one after any change.
 #[tokio::test]
-async fn a_page_that_is_asked_for_again_shows_what_has_changed() {
+async fn cached_page_reflects_later_changes() {
     let world = populated().await;
     let mut shards = ShardServiceClient::new(world.channel(1, None).await);
     let mut paused = "ACTIVE";
@@ -313,7 +313,7 @@ async fn a_page_that_is_asked_for_again_shows_what_has_changed() {
 }
 
 #[tokio::test]
-async fn a_shard_is_shown_as_it_was() {
+async fn shard_can_be_read_at_a_past_revision() {
     let world = populated().await;
     let before = get(&world, "/meshkit/shards/orders/3").await;
     let epoch = before["createdRevision"].as_u64().unwrap();
@@ -329,7 +329,7 @@ async fn a_shard_is_shown_as_it_was() {
         json!({ "to": "p2", "reason": "closer" }),
     )
     .await;
-    // Nobody here sends heartbeats: there is nobody to be waited for.
+    // No peer sends heartbeats, so the move waits for no acknowledgement.
     assert_eq!(
         (&moved["owner"], &moved["token"]["shardEpoch"]),
         (&json!("p2"), &json!(epoch + 3))
@@ -385,7 +385,7 @@ async fn a_shard_is_shown_as_it_was() {
 }
 
 #[tokio::test]
-async fn two_revisions_differ_by_what_moved() {
+async fn diff_lists_the_shards_that_changed_between_revisions() {
     let world = populated().await;
     let from = get(&world, "/meshkit/shards?limit=1").await["revision"]
         .as_u64()
@@ -439,7 +439,7 @@ async fn two_revisions_differ_by_what_moved() {
         (&json!(6), &json!(7))
     );
 
-    // Over the making of a namespace, in one namespace, and up to now.
+    // A diff across a namespace's creation, limited to one namespace, up to the current revision.
     let whole = get(&world, "/meshkit/shards:diff?fromRevision=1&namespace=users").await;
     assert_eq!(
         (whole["changes"].as_array().unwrap().len(), &whole["moved"]),
@@ -461,7 +461,7 @@ async fn two_revisions_differ_by_what_moved() {
         .await
         .refused(400, "invalid_argument");
     refused(String::new()).await.refused(400, "invalid_argument");
-    refused("fromRevision=1&namespace=nobody".into())
+    refused("fromRevision=1&namespace=absent".into())
         .await
         .refused(404, "not_found");
     refused(format!("fromRevision={from}&toRevision=100000"))
@@ -507,22 +507,22 @@ async fn a_simulation_shows_what_would_move_and_moves_nothing() {
     assert_eq!(guardrail(&lost, "moves_too_many")["passed"], true);
     assert_eq!(guardrail(&lost, "active_peers_low")["measured"], "3 in cluster c1");
 
-    // All namespaces at once, a whole zone.
+    // All namespaces at once, without a whole zone.
     let zone = simulate(json!({ "withoutZones": ["a"] })).await.expect(200);
     assert_eq!(
         (&zone["shards"], &zone["moved"], &zone["unavoidable"]),
         (&json!(18), &json!(9), &json!(9))
     );
-    let nobody = simulate(json!({ "withoutZones": ["a", "b"] })).await.expect(200);
-    assert_eq!(nobody["unowned"], 18);
-    assert_eq!(guardrail(&nobody, "no_eligible_peer")["passed"], false);
+    let no_peers = simulate(json!({ "withoutZones": ["a", "b"] })).await.expect(200);
+    assert_eq!(no_peers["unowned"], 18);
+    assert_eq!(guardrail(&no_peers, "no_eligible_peer")["passed"], false);
     let wide = json!({ "namespace": "orders", "nodes": [{ "id": "p9", "weight": 1000 }], "movedPermilleMax": 10 });
     let wide = guardrail(&simulate(wide).await.expect(200), "moves_too_many");
     assert_eq!((&wide["passed"], &wide["limit"]), (&json!(false), &json!("1.0 %")));
     assert_eq!(
         get(&world, "/meshkit/shards?limit=1000").await,
         before,
-        "nothing is done"
+        "a simulation must change nothing"
     );
 
     for (scenario, field) in [
@@ -549,7 +549,7 @@ async fn a_simulation_shows_what_would_move_and_moves_nothing() {
         tiny["detail"].as_str().unwrap().contains("at most 65536 values"),
         "{tiny}"
     );
-    simulate(json!({ "namespace": "nobody" }))
+    simulate(json!({ "namespace": "absent" }))
         .await
         .refused(404, "not_found");
 }
@@ -573,7 +573,7 @@ async fn keys_are_located() {
             .call(READ, "GET", &format!("/meshkit/shards:locate?{query}"), None)
             .await
     };
-    located("namespace=nobody&key=a").await.refused(404, "not_found");
+    located("namespace=absent&key=a").await.refused(404, "not_found");
     assert_eq!(
         located("namespace=orders").await.refused(400, "invalid_argument")["field"],
         "key"
@@ -585,16 +585,16 @@ async fn keys_are_located() {
 }
 
 #[tokio::test]
-async fn what_is_not_there_or_wrong_is_refused_with_the_way_out() {
+async fn missing_or_invalid_shard_requests_are_rejected_with_a_hint() {
     let world = populated().await;
     for (path, status, code, field) in [
         ("/meshkit/shards/orders/12", 404, "not_found", ""),
-        ("/meshkit/shards/nobody/0", 404, "not_found", ""),
+        ("/meshkit/shards/absent/0", 404, "not_found", ""),
         ("/meshkit/shards/orders/-1", 400, "invalid_argument", "shard"),
         ("/meshkit/shards/orders/99999999999", 400, "invalid_argument", "shard"),
         ("/meshkit/shards/orders/12/history", 404, "not_found", ""),
-        ("/meshkit/shards?namespace=nobody", 404, "not_found", ""),
-        ("/meshkit/shards?owner=nobody", 404, "not_found", ""),
+        ("/meshkit/shards?namespace=absent", 404, "not_found", ""),
+        ("/meshkit/shards?owner=absent", 404, "not_found", ""),
         ("/meshkit/shards?owner=No!", 400, "invalid_argument", "owner"),
         ("/meshkit/shards?status=lost", 400, "invalid_argument", "status"),
         ("/meshkit/shards?sort=colour", 400, "invalid_argument", "sort"),
@@ -620,7 +620,7 @@ async fn what_is_not_there_or_wrong_is_refused_with_the_way_out() {
         world.call(OPERATE, "POST", &path, Some(body)).await
     };
     verb("move", json!({ "to": "p1" })).await.refused(409, "shard_there");
-    verb("move", json!({ "to": "nobody" })).await.refused(404, "not_found");
+    verb("move", json!({ "to": "absent" })).await.refused(404, "not_found");
     let cancelled = verb("cancel-move", json!({})).await.refused(409, "move_over");
     assert_eq!(cancelled["measured"], "no move");
     world
@@ -639,7 +639,7 @@ async fn what_is_not_there_or_wrong_is_refused_with_the_way_out() {
 }
 
 #[tokio::test]
-async fn namespaces_are_made_changed_and_taken_away() {
+async fn namespaces_are_created_changed_and_deleted() {
     let world = populated().await;
     let orders = get(&world, "/meshkit/namespaces/orders").await;
     assert_eq!((&orders["shards"], &orders["replicas"]), (&json!(12), &json!(1)));
@@ -710,7 +710,7 @@ async fn namespaces_are_made_changed_and_taken_away() {
         .refused(409, "shard_count_fixed");
     let dry = json!({ "strategy": "RING", "movedPermilleMax": 1000, "dryRun": true });
     assert_eq!(reshaped(dry).await.expect(200)["strategy"], "RING");
-    // Half of the owners are not wanted any more.
+    // The selector excludes half of the owners.
     let gold = json!({ "selector": "tier=gold", "movedPermilleMax": 499 });
     reshaped(gold).await.refused(409, "moves_too_many");
     let going = reshaped(json!({ "strategy": "RING", "movedPermilleMax": 1000 }))

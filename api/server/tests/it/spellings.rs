@@ -2,17 +2,17 @@
 
 use serde_json::{Value, json};
 
-use crate::world::{ADMIN, Answer, World};
+use crate::world::{ADMIN, TestResponse, World};
 
 const JSON: &str = "application/json";
 
-async fn post(world: &World, path: &str, content_type: &str, body: &[u8]) -> Answer {
+async fn post(world: &World, path: &str, content_type: &str, body: &[u8]) -> TestResponse {
     let headers = [("content-type", content_type)];
     let request = world.request(ADMIN, "POST", &format!("/meshkit/{path}"), None, &headers);
     world.h1(1, None, request.map(|_| body.to_vec().into())).await
 }
 
-async fn get(world: &World, path: &str) -> Answer {
+async fn get(world: &World, path: &str) -> TestResponse {
     world.call(ADMIN, "GET", &format!("/meshkit/{path}"), None).await
 }
 
@@ -26,9 +26,9 @@ fn assert_explains(problem: &Value, cause: &str) {
     assert!(text.contains(cause), "`{cause}` is not in {text}");
 }
 
-/// A key is replayed only for an equal request, so a replay shows that every field was read alike.
+/// A key is replayed only for an equal request, so a replay shows that every field was parsed identically.
 #[track_caller]
-fn assert_replayed(answer: &Answer) {
+fn assert_replayed(answer: &TestResponse) {
     answer.expect(200);
     assert_eq!(answer.header("mesh-replayed"), "true");
 }
@@ -122,8 +122,8 @@ async fn query_variants_equal_the_clean_query() {
 async fn ambiguous_or_unreadable_requests_name_the_cause() {
     let world = World::one().await;
     for (body, cause) in [
-        (&br#"{"id":"a","id":"b"}"#[..], "`id` is there twice"),
-        (br#"{"labels":{"zone":"a","zone":"b"}}"#, "`zone` is there twice"),
+        (&br#"{"id":"a","id":"b"}"#[..], "`id` is given twice"),
+        (br#"{"labels":{"zone":"a","zone":"b"}}"#, "`zone` is given twice"),
         (br#"{"dry_run":false,"dryRun":true}"#, "`dryRun`: given twice"),
         (br#"{"dry_run":true,"dryRun":null}"#, "`dryRun`: given twice"),
         (b"{\n\"reason\":\"L\xfcfter\"}", "line 2 is not UTF-8"),
@@ -136,7 +136,7 @@ async fn ambiguous_or_unreadable_requests_name_the_cause() {
     let latin = post(&world, "peers", "application/json; charset=latin1", b"{}").await;
     assert_explains(&latin.refused(415, "unsupported_media_type"), "must be UTF-8");
     for (path, cause) in [
-        ("peers?limit=5&limit=0", "`limit` is there twice"),
+        ("peers?limit=5&limit=0", "`limit` is given twice"),
         ("peers?status=99", "none of ACTIVE"),
         ("peers/EDGE-1", "a-z"),
         ("peers?selector=owner%3DZo%EB", "UTF-8"),

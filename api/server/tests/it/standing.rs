@@ -1,4 +1,4 @@
-//! Certificates that stop counting while their connections are open.
+//! Certificates that become invalid while their connections are open.
 
 use std::time::Duration;
 
@@ -11,13 +11,13 @@ use raft::{
     testing::SystemClock,
 };
 
-use crate::world::{ADMIN, Answer, OPERATE, World};
+use crate::world::{ADMIN, TestResponse, OPERATE, World};
 
 const CI: &str = "spiffe://m1/client/ci";
 
 type Sender = hyper::client::conn::http2::SendRequest<Full<Bytes>>;
 
-/// A connection to the first node as `ci`, and what resolves when it has ended.
+/// Connects to the first node as `ci`. Also returns a task that finishes when the connection closes.
 async fn open(world: &World) -> (Sender, tokio::task::JoinHandle<()>) {
     let stream = TokioIo::new(world.connect(1, Some(CI)).await);
     let (sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), stream)
@@ -36,7 +36,7 @@ fn get(path: &str) -> Request<Full<Bytes>> {
 }
 
 #[tokio::test]
-async fn what_is_under_way_is_answered_before_a_connection_without_standing_is_closed() {
+async fn requests_in_flight_finish_before_an_untrusted_connection_is_closed() {
     let world = World::one().await;
     world.register("p1").await;
     let drain = world
@@ -50,20 +50,20 @@ async fn what_is_under_way_is_answered_before_a_connection_without_standing_is_c
         ..PeerIdentity::stated(CI)
     });
     let (mut sender, ended) = open(&world).await;
-    Answer::read(sender.send_request(get("/meshkit/peers")).await.unwrap())
+    TestResponse::read(sender.send_request(get("/meshkit/peers")).await.unwrap())
         .await
         .expect(200);
 
-    // A long poll waits when the authority is dropped, and a caller without a certificate works on.
+    // The CA is removed while a long poll waits. A client without a certificate is unaffected.
     let path = format!("/meshkit/operations/{name}?waitVersion=99&timeout=1s");
     let (mut waiting, long) = (sender.clone(), get(&path));
-    let poll = tokio::spawn(async move { Answer::read(waiting.send_request(long).await.unwrap()).await });
+    let poll = tokio::spawn(async move { TestResponse::read(waiting.send_request(long).await.unwrap()).await });
     tokio::time::sleep(Duration::from_millis(200)).await;
     assert!(!poll.is_finished());
     withdraw.withdraw();
     // A further request is refused, or finds the connection closing.
     if let Ok(response) = sender.send_request(get("/meshkit/peers")).await {
-        Answer::read(response).await.refused(401, "unauthenticated");
+        TestResponse::read(response).await.refused(401, "unauthenticated");
     }
     poll.await.unwrap().expect(200);
     tokio::time::timeout(Duration::from_secs(10), ended)
@@ -87,13 +87,13 @@ async fn an_expired_certificate_is_refused_on_a_connection_that_was_open() {
         ..PeerIdentity::stated(CI)
     });
     let (mut sender, _ended) = open(&world).await;
-    Answer::read(sender.send_request(get("/meshkit/peers")).await.unwrap())
+    TestResponse::read(sender.send_request(get("/meshkit/peers")).await.unwrap())
         .await
         .expect(200);
     while SystemClock::default().wall_ms() / 1000 <= now_s + 2 {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    let answer = Answer::read(sender.send_request(get("/meshkit/peers")).await.unwrap()).await;
+    let answer = TestResponse::read(sender.send_request(get("/meshkit/peers")).await.unwrap()).await;
     let problem = answer.refused(401, "credential_expired");
     assert!(problem["hint"].as_str().unwrap().contains("renew"), "{problem}");
 }

@@ -1,4 +1,4 @@
-//! The audit trail by time, and what is refused for coming too often.
+//! Time ranges in the audit trail, rate limiting, and the list of actions.
 
 use meshkit_api_server::{Config, Limits};
 use serde_json::{Value, json};
@@ -10,7 +10,7 @@ fn revisions(page: &Value) -> Vec<u64> {
     items.iter().map(|item| item["revision"].as_u64().unwrap()).collect()
 }
 
-/// A moment of the mesh's clock, as text.
+/// Formats a mesh time as a timestamp.
 fn time(ms: u64) -> String {
     let nanos = i32::try_from(ms % 1000 * 1_000_000).unwrap();
     let seconds = i64::try_from(ms / 1000).unwrap();
@@ -40,7 +40,7 @@ async fn a_range_of_time_is_a_range_of_revisions() {
             .collect()
     };
     let last = items.len();
-    assert!(at(2) < at(3) && at(3) < at(4), "each at a time of its own");
+    assert!(at(2) < at(3) && at(3) < at(4), "the records must have distinct times");
     assert_eq!(list(format!("from={}", time(at(3)))).await, of(3..last));
     assert_eq!(list(format!("from={}", time(at(3) + 1))).await, of(4..last));
     assert_eq!(list(format!("to={}", time(at(3)))).await, of(0..3));
@@ -61,7 +61,7 @@ async fn a_range_of_time_is_a_range_of_revisions() {
         list(format!("{both}&action=peers.register&limit=1")).await,
         backwards[..1]
     );
-    // Pages of it join without a gap, and a cursor is good for its own range only.
+    // The range's pages join without a gap, and a cursor is valid only for its own range.
     let first = world
         .call(OBSERVE, "GET", &format!("/meshkit/audit?{both}&limit=1"), None)
         .await
@@ -83,7 +83,7 @@ async fn a_range_of_time_is_a_range_of_revisions() {
 }
 
 #[tokio::test]
-async fn who_asks_too_often_is_told_when_to_come_again_and_the_trail_knows() {
+async fn rate_limited_request_gets_retry_after_and_is_audited() {
     let config = Config {
         limits: Limits {
             requests_per_second_max: 1,
@@ -104,7 +104,7 @@ async fn who_asks_too_often_is_told_when_to_come_again_and_the_trail_knows() {
     assert!((1..=1_000).contains(&wait_ms), "{refused}");
     assert_eq!(answer.header("retry-after"), "1");
     assert_eq!(refused["retryable"], true);
-    // Somebody else is served, and what was refused is noted, with what it was about.
+    // Another principal is served, and the rejection is audited with its target.
     let other = http::Request::get("/meshkit/peers").header("host", "api");
     let other = other.body(http_body_util::Full::default()).unwrap();
     world.h1(1, Some("spiffe://m1/client/ci"), other).await.expect(200);
@@ -124,7 +124,7 @@ async fn who_asks_too_often_is_told_when_to_come_again_and_the_trail_knows() {
 }
 
 #[tokio::test]
-async fn what_there_is_to_do_and_who_may() {
+async fn action_list_agrees_with_can_i() {
     let world = World::one().await;
     let answer = world
         .call(OPERATE, "GET", "/meshkit/auth/actions", None)

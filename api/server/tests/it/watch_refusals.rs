@@ -40,7 +40,7 @@ async fn retryable_refusal_is_an_error_event_only_for_the_watch_of_a_session() {
 
     *world.node(1).facts.corrupt.lock() = false;
     let mut events = Events::open(&world, 1, true, browser.request("GET", PEERS, None, &[])).await;
-    assert_eq!(events.happens().await.name, "begun");
+    assert_eq!(events.next_non_progress().await.name, "begun");
 }
 
 #[tokio::test]
@@ -52,7 +52,7 @@ async fn unknown_session_is_told_to_retry_only_while_the_node_cannot_verify_it()
     world.node(1).handle.shutdown(Duration::from_secs(20)).await.unwrap();
     let mut events = Events::open(&world, 1, true, request()).await;
     assert_eq!(events.response.status(), 200);
-    assert_eq!(events.happens().await.data["retryable"], true);
+    assert_eq!(events.next_non_progress().await.data["retryable"], true);
     assert_eq!(events.next().await, None);
 }
 
@@ -107,7 +107,7 @@ async fn grpc_watch_waits_for_a_missing_namespace_unless_told_otherwise() {
 async fn resumed_watch_of_a_deleted_namespace_receives_the_removals() {
     let world = populated().await;
     let path = "/meshkit/shards:watch?namespace=users";
-    let token = Events::of(&world, 1, path).await.happens().await.id.unwrap();
+    let token = Events::of(&world, 1, path).await.next_non_progress().await.id.unwrap();
     let delete = "/meshkit/namespaces/users?force=true&confirm=users";
     let deleting = world.call(ADMIN, "DELETE", delete, None).await.expect(200);
     let remove_shards = ShapeNamespace {
@@ -121,8 +121,8 @@ async fn resumed_watch_of_a_deleted_namespace_receives_the_removals() {
 
     let resume = [("last-event-id", token.as_str())];
     let mut events = open(&resume).await;
-    assert_eq!(events.happens().await.name, "begun");
-    assert_eq!(events.happens().await.data["unit"]["changes"][5]["type"], "REMOVED");
+    assert_eq!(events.next_non_progress().await.name, "begun");
+    assert_eq!(events.next_non_progress().await.data["unit"]["changes"][5]["type"], "REMOVED");
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! Watches: what they begin with, that nothing is left out, and every way in which they end.
+//! Watches: their first messages, gap-free delivery, and every way in which they end.
 
 use std::time::Duration;
 
@@ -47,7 +47,7 @@ impl Events {
             *request.uri_mut() = format!("https://api{path}").parse().unwrap();
             request.headers_mut().remove("host");
             let response = sender.send_request(request).await.unwrap();
-            // The connection lives as long as somebody can send on it.
+            // The connection stays open only while its sender exists.
             tokio::spawn(async move {
                 tokio::time::sleep(Duration::from_secs(120)).await;
                 drop(sender);
@@ -64,14 +64,14 @@ impl Events {
         }
     }
 
-    /// A stream of `alice`, who may observe.
+    /// Opens a stream as `alice` with `mesh.observe`.
     pub async fn of(world: &World, node: u64, path: &str) -> Self {
         let events = Self::open(world, node, false, world.request(OBSERVE, "GET", path, None, &[])).await;
         assert_eq!(events.response.status(), 200, "{:?}", events.response);
         events
     }
 
-    /// The next event; none at the end of the stream.
+    /// Returns the next event, or `None` at the end of the stream.
     pub async fn next(&mut self) -> Option<Event> {
         timeout(SOON, async {
             loop {
@@ -86,24 +86,24 @@ impl Events {
             }
         })
         .await
-        .expect("an event comes soon")
+        .expect("timed out waiting for an event")
     }
 
-    /// The next event that is no progress.
-    pub async fn happens(&mut self) -> Event {
+    /// Returns the next event other than progress.
+    pub async fn next_non_progress(&mut self) -> Event {
         loop {
-            let event = self.next().await.expect("the stream goes on");
+            let event = self.next().await.expect("the stream ended early");
             if event.name != "progress" {
                 return event;
             }
         }
     }
 
-    /// The revisions of the units up to and including `last`.
+    /// Returns the revisions of the units up to and including `last`.
     pub async fn revisions_to(&mut self, last: u64) -> Vec<u64> {
         let mut revisions = Vec::new();
         while revisions.last() != Some(&last) {
-            let event = self.happens().await;
+            let event = self.next_non_progress().await;
             assert!(matches!(&*event.name, "unit" | "record"), "{event:?}");
             revisions.push(event.data["revision"].as_u64().unwrap());
         }
@@ -145,7 +145,7 @@ async fn label(world: &World, id: &str, zone: &str) -> u64 {
 }
 
 #[tokio::test]
-async fn a_watch_begins_with_what_there_is_and_goes_on_without_a_gap() {
+async fn watch_starts_with_a_snapshot_and_continues_without_a_gap() {
     let world = World::three().await;
     for id in ["a", "b"] {
         world.register(id).await;
@@ -175,7 +175,7 @@ async fn a_watch_begins_with_what_there_is_and_goes_on_without_a_gap() {
         assert!(snapshot.id.is_some());
         let new = format!("new-{node}");
         let registered = world.register(&new).await["changedRevision"].as_u64().unwrap();
-        let unit = events.happens().await;
+        let unit = events.next_non_progress().await;
         assert_eq!(
             (unit.name.as_str(), unit.data["revision"].as_u64()),
             ("unit", Some(registered))
@@ -191,7 +191,7 @@ async fn a_watch_begins_with_what_there_is_and_goes_on_without_a_gap() {
     }
 }
 
-/// A gRPC stream of messages.
+/// Opens a gRPC watch of peers.
 async fn grpc(world: &World, node: u64, request: v1::WatchPeersRequest) -> tonic::Streaming<v1::WatchMessage> {
     let mut client = WatchServiceClient::new(world.channel(node, None).await);
     let request = world.grpc(OBSERVE, request);
@@ -209,7 +209,7 @@ fn units(message: &v1::WatchMessage) -> Option<&v1::watch_message::Unit> {
     }
 }
 
-/// The code and the token of the refusal that a status carries.
+/// Returns the problem document of a status.
 fn problem(status: &tonic::Status) -> v1::Problem {
     use prost::Message;
     let details = tonic_types::pb::Status::decode(status.details()).unwrap().details;
@@ -221,7 +221,7 @@ fn problem(status: &tonic::Status) -> v1::Problem {
 }
 
 #[tokio::test]
-async fn grpc_watches_see_the_same() {
+async fn grpc_watch_token_resumes_over_rest_on_another_node() {
     let world = World::three().await;
     let follower = world.follower_number();
     let mut stream = grpc(&world, follower, v1::WatchPeersRequest::default()).await;
@@ -248,21 +248,21 @@ async fn grpc_watches_see_the_same() {
         }
     }
     assert_eq!(seen, (0..20).map(|at| format!("peer/p{at}")).collect::<Vec<_>>());
-    // Over REST on another node, with the token of this one.
+    // Resumes over REST on another node, with this node's token.
     let other = follower % 3 + 1;
     world.register("later").await;
     let mut events = Events::of(&world, other, &format!("/meshkit/peers:watch?token={token}")).await;
-    assert_eq!(events.happens().await.name, "begun");
-    assert_eq!(events.happens().await.data["unit"]["target"], "peer/later");
+    assert_eq!(events.next_non_progress().await.name, "begun");
+    assert_eq!(events.next_non_progress().await.data["unit"]["target"], "peer/later");
 }
 
 #[tokio::test]
-async fn what_a_filter_selects_comes_and_goes() {
+async fn records_are_added_and_removed_as_they_match_the_filter() {
     let world = World::one().await;
     world.register("p").await;
     let mut events = Events::of(&world, 1, "/meshkit/peers:watch?selector=zone%3Db&snapshot=true").await;
-    assert_eq!(events.happens().await.name, "begun");
-    assert_eq!(events.happens().await.data["snapshot"]["items"], json!([]));
+    assert_eq!(events.next_non_progress().await.name, "begun");
+    assert_eq!(events.next_non_progress().await.data["snapshot"]["items"], json!([]));
     let revisions = [
         label(&world, "p", "b").await,
         {
@@ -275,13 +275,13 @@ async fn what_a_filter_selects_comes_and_goes() {
         },
         label(&world, "p", "a").await,
     ];
-    // Seen by nobody who watches zone b.
+    // This change is invisible to the watch of zone b.
     label(&world, "p", "c").await;
     let back = label(&world, "p", "b").await;
     world.call(ADMIN, "DELETE", "/meshkit/peers/p", None).await.expect(200);
     let mut found = Vec::new();
     for _ in 0..5 {
-        let unit = events.happens().await;
+        let unit = events.next_non_progress().await;
         let changes = unit.data["unit"]["changes"].as_array().unwrap().clone();
         assert_eq!(changes.len(), 1);
         found.push((unit.data["revision"].as_u64().unwrap(), changes[0].clone()));
@@ -293,22 +293,22 @@ async fn what_a_filter_selects_comes_and_goes() {
     assert_eq!(types, ["ADDED", "CHANGED", "REMOVED", "ADDED", "REMOVED"]);
     let at: Vec<_> = found.iter().map(|(at, _)| *at).collect();
     assert_eq!(at, [revisions[0], revisions[1], revisions[2], back, back + 1]);
-    // Who left the selection is shown as it is now; who is gone is not.
+    // A peer that stopped matching has an `after` record; a deleted peer does not.
     assert_eq!(found[2].1["after"]["peer"]["labels"]["zone"], "a");
     assert_eq!(found[4].1.get("after"), None);
 }
 
 #[tokio::test]
-async fn a_unit_is_never_torn() {
+async fn changes_of_one_revision_arrive_in_one_message() {
     let world = World::one().await;
     world.register("p").await;
     let mut events = Events::of(&world, 1, "/meshkit/watch").await;
-    assert_eq!(events.happens().await.name, "begun");
+    assert_eq!(events.next_non_progress().await.name, "begun");
     let drained = world
         .call(OPERATE, "POST", "/meshkit/peers/p:drain", None)
         .await
         .expect(200);
-    let unit = events.happens().await;
+    let unit = events.next_non_progress().await;
     assert_eq!(unit.data["revision"], drained["changedRevision"]);
     let mut kinds: Vec<_> = unit.data["unit"]["changes"]
         .as_array()
@@ -318,25 +318,25 @@ async fn a_unit_is_never_torn() {
         .collect();
     kinds.sort_unstable();
     assert_eq!(kinds, ["operation", "peer"]);
-    // The same, by kind and by id.
+    // A watch of one kind gets only that kind's part of a unit.
     let mut operations = Events::of(&world, 1, "/meshkit/operations:watch?snapshot=true").await;
-    assert_eq!(operations.happens().await.name, "begun");
-    let items = operations.happens().await.data["snapshot"]["items"].clone();
+    assert_eq!(operations.next_non_progress().await.name, "begun");
+    let items = operations.next_non_progress().await.data["snapshot"]["items"].clone();
     assert_eq!(items[0]["operation"]["id"], drained["operation"]);
     let cancel = format!("/meshkit/operations/{}:cancel", drained["operation"].as_str().unwrap());
     world.call(OPERATE, "POST", &cancel, None).await.expect(200);
-    let unit = operations.happens().await;
+    let unit = operations.next_non_progress().await;
     let changes = unit.data["unit"]["changes"].as_array().unwrap();
     assert_eq!((changes.len(), &changes[0]["kind"]), (1, &json!("operation")));
 }
 
 #[tokio::test]
-async fn the_trail_streams_with_what_was_rejected() {
+async fn audit_watch_includes_rejected_commands() {
     let world = World::three().await;
     world.register("p").await;
     let node = world.follower_number();
     let mut live = Events::of(&world, node, "/meshkit/audit:watch").await;
-    assert_eq!(live.happens().await.name, "begun");
+    assert_eq!(live.next_non_progress().await.name, "begun");
     let leader = world.leader_number();
     let body = json!({ "id": "p", "endpoints": ["h:1"] });
     world
@@ -344,7 +344,7 @@ async fn the_trail_streams_with_what_was_rejected() {
         .await
         .refused(409, "already_exists");
     let last = label(&world, "p", "z").await;
-    let rejected = live.happens().await;
+    let rejected = live.next_non_progress().await;
     assert_eq!(
         (
             rejected.name.as_str(),
@@ -354,37 +354,37 @@ async fn the_trail_streams_with_what_was_rejected() {
         ("record", &json!("REJECTED"), &json!("already_exists"))
     );
     assert_eq!(live.revisions_to(last).await, [last]);
-    // From the beginning, and equal to what the list shows, hashes included.
+    // A snapshot replays the trail from the start, and equals the list, hashes included.
     let mut all = Events::of(&world, node, "/meshkit/audit:watch?snapshot=true").await;
-    assert_eq!(all.happens().await.name, "begun");
+    assert_eq!(all.next_non_progress().await.name, "begun");
     let list = world.at(node, OBSERVE, "GET", "/meshkit/audit", None).await.expect(200);
     for item in list["items"].as_array().unwrap() {
-        assert_eq!(all.happens().await.data["record"], *item);
+        assert_eq!(all.next_non_progress().await.data["record"], *item);
     }
     let mut some = Events::of(&world, node, "/meshkit/audit:watch?snapshot=true&outcome=rejected").await;
-    assert_eq!(some.happens().await.name, "begun");
-    assert_eq!(some.happens().await.data["record"]["code"], "already_exists");
+    assert_eq!(some.next_non_progress().await.name, "begun");
+    assert_eq!(some.next_non_progress().await.data["record"]["code"], "already_exists");
 }
 
 #[tokio::test]
-async fn last_event_id_takes_a_stream_up_again() {
+async fn last_event_id_resumes_a_stream() {
     let world = World::three().await;
     world.register("p").await;
     let path = "/meshkit/peers:watch?snapshot=true";
     let mut events = Events::of(&world, 1, path).await;
-    assert_eq!(events.happens().await.name, "begun");
-    assert_eq!(events.happens().await.name, "snapshot");
+    assert_eq!(events.next_non_progress().await.name, "begun");
+    assert_eq!(events.next_non_progress().await.name, "snapshot");
     let first = label(&world, "p", "1").await;
-    let id = events.happens().await.id.unwrap();
+    let id = events.next_non_progress().await.id.unwrap();
     drop(events);
     let mut missed = Vec::new();
     for zone in ["2", "3", "4"] {
         missed.push(label(&world, "p", zone).await);
     }
-    // The same address again, on another node: no snapshot, and nothing twice.
+    // Reopening the URL on another node sends no snapshot and no duplicates.
     let request = world.request(OBSERVE, "GET", path, None, &[("last-event-id", &id)]);
     let mut events = Events::open(&world, 3, true, request).await;
-    let begun = events.happens().await;
+    let begun = events.next_non_progress().await;
     assert_eq!(
         (begun.name.as_str(), begun.data["revision"].as_u64()),
         ("begun", Some(first))
@@ -393,7 +393,7 @@ async fn last_event_id_takes_a_stream_up_again() {
 }
 
 #[tokio::test]
-async fn tokens_of_others_and_other_nonsense_are_refused() {
+async fn mismatched_tokens_and_invalid_watch_requests_are_rejected() {
     let world = World::one().await;
     for id in ["a", "b"] {
         world.register(id).await;
@@ -444,7 +444,7 @@ async fn tokens_of_others_and_other_nonsense_are_refused() {
         )
         .await
         .refused(406, "not_acceptable");
-    // What this node has not seen, it waits for, and then says so.
+    // An empty token opens a watch from the current revision.
     let other = world.call(OBSERVE, "GET", "/meshkit/peers:watch?token=", None);
     assert!(
         timeout(Duration::from_millis(300), other).await.is_err(),
@@ -488,7 +488,7 @@ async fn ten_thousand_revisions_are_replayed_in_order() {
     let last = world.leader().handle.view().position().revision.0;
     assert!(last - first >= 9_999);
     let mut trail = Events::of(&world, 1, &format!("/meshkit/audit:watch?token={token}")).await;
-    assert_eq!(trail.happens().await.name, "begun");
+    assert_eq!(trail.next_non_progress().await.name, "begun");
     assert_eq!(trail.revisions_to(last).await, (first..=last).collect::<Vec<_>>());
     let mut stream = grpc(
         &world,
@@ -503,7 +503,7 @@ async fn ten_thousand_revisions_are_replayed_in_order() {
     assert_eq!(begun.revision, last);
     let snapshot = message(&mut stream).await;
     assert!(matches!(snapshot.message, Some(v1::watch_message::Message::Snapshot(ref piece)) if piece.last));
-    // Progress never says more than was sent.
+    // Progress never reports a revision beyond what was sent.
     let after = label(&world, "p", "z").await;
     let mut seen = last;
     loop {
@@ -527,7 +527,7 @@ async fn a_watch_ends_with_its_credential() {
         .duration_since(std::time::UNIX_EPOCH)
         .unwrap()
         .as_secs();
-    // A token counts for a little longer than it says, for clocks that differ.
+    // A token stays valid for the leeway after its expiry, to allow for clock skew.
     let leeway_s = JwtConfig::default().leeway_s;
     let claims = json!({ "iss": "tests", "aud": "m1", "sub": "bob", "exp": now_s + 3 - leeway_s, "scope": OBSERVE });
     let bearer = format!("Bearer {}", world.sign(&claims));
@@ -540,7 +540,7 @@ async fn a_watch_ends_with_its_credential() {
     let mut stream = client.watch_peers(request).await.unwrap().into_inner();
     let began = std::time::Instant::now();
     assert_eq!(events.next().await.unwrap().name, "begun");
-    let end = events.happens().await;
+    let end = events.next_non_progress().await;
     assert_eq!(
         (end.name.as_str(), &end.data["code"]),
         ("error", &json!("credential_expired"))
@@ -563,13 +563,13 @@ async fn a_watch_ends_with_its_credential() {
         (status.code(), problem(&status).code.as_str()),
         (tonic::Code::Unauthenticated, "credential_expired")
     );
-    // The token is good for who has a better credential.
+    // The resume token works with a valid credential.
     let again = format!("/meshkit/peers:watch?token={}", end.id.unwrap());
     assert_eq!(Events::of(&world, 1, &again).await.next().await.unwrap().name, "begun");
 }
 
 #[tokio::test]
-async fn who_reads_too_slowly_is_told_and_can_go_on() {
+async fn slow_watcher_gets_watch_too_slow_and_can_resume() {
     let config = Config {
         limits: Limits {
             watch_lag_revisions_max: 100,
@@ -582,7 +582,7 @@ async fn who_reads_too_slowly_is_told_and_can_go_on() {
         ..Config::default()
     };
     let world = World::new(1, config).await;
-    // Each unit holds the record twice: the buffers on the way are full soon.
+    // Each unit holds the record twice, so the transport's buffers fill quickly.
     let fat = "x".repeat(250);
     let metadata: std::collections::BTreeMap<String, &str> = (0..60).map(|at| (format!("k{at}"), &*fat)).collect();
     let body = json!({ "id": "p", "endpoints": ["h:1"], "metadata": metadata });
@@ -597,7 +597,7 @@ async fn who_reads_too_slowly_is_told_and_can_go_on() {
     let mut all = Vec::new();
     for at in 0..60 {
         let written = label(&world, "p", &format!("z{at}")).await;
-        // A quick watcher is not held up by a slow one. It reads all the time, or it would be too slow as well.
+        // A slow watcher does not delay a quick one. The quick one must keep reading, or it would also be too slow.
         assert_eq!(quick.revisions_to(written).await, [written]);
         all.push(written);
     }
@@ -605,7 +605,7 @@ async fn who_reads_too_slowly_is_told_and_can_go_on() {
     tokio::time::sleep(Duration::from_millis(700)).await;
     let mut seen = Vec::new();
     let end = loop {
-        let event = slow.happens().await;
+        let event = slow.next_non_progress().await;
         match &*event.name {
             "unit" => seen.push(event.data["revision"].as_u64().unwrap()),
             _ => break event,
@@ -616,7 +616,7 @@ async fn who_reads_too_slowly_is_told_and_can_go_on() {
         ("error", &json!("watch_too_slow"))
     );
     assert!(end.data["measured"].is_string() && end.data["limit"].is_string());
-    assert!(seen.len() < all.len(), "the buffers took everything");
+    assert!(seen.len() < all.len(), "the transport buffered all messages, so the watch never fell behind");
     assert_eq!(slow.next().await, None);
     let again = format!("/meshkit/peers:watch?token={}", end.data["token"].as_str().unwrap());
     let mut events = Events::of(&world, 1, &again).await;
@@ -626,7 +626,7 @@ async fn who_reads_too_slowly_is_told_and_can_go_on() {
 }
 
 #[tokio::test]
-async fn watches_are_bounded_and_hold_no_place_of_requests() {
+async fn watches_are_limited_and_hold_no_request_permits() {
     let config = Config {
         limits: Limits {
             watches_max: 4,
@@ -641,7 +641,7 @@ async fn watches_are_bounded_and_hold_no_place_of_requests() {
     for _ in 0..2 {
         open.push(Events::of(&world, 1, "/meshkit/peers:watch").await);
     }
-    // The share of one principal is used up, and requests go on.
+    // The principal's share of watches is used up, and its requests still work.
     let refused = world.call(OBSERVE, "GET", "/meshkit/peers:watch", None).await;
     refused.refused(429, "rate_limited");
     world.call(READ, "GET", "/meshkit/peers", None).await.expect(200);
@@ -662,12 +662,12 @@ async fn watches_are_bounded_and_hold_no_place_of_requests() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(SOON, again).await.expect("places come back");
+    timeout(SOON, again).await.expect("watch permits must be released");
     Events::of(&world, 1, "/meshkit/peers:watch").await;
 }
 
 #[tokio::test]
-async fn a_node_that_stops_says_where_to_go_on() {
+async fn stopping_node_ends_watches_with_a_resume_token() {
     let world = World::three().await;
     let leader = world.leader_number();
     let node = world.follower_number();
@@ -679,7 +679,7 @@ async fn a_node_that_stops_says_where_to_go_on() {
     let at = label(&world, "p", "1").await;
     assert_eq!(events.revisions_to(at).await, [at]);
     world.node(node).stop.cancel();
-    let end = events.happens().await;
+    let end = events.next_non_progress().await;
     assert_eq!((end.name.as_str(), &end.data["code"]), ("error", &json!("unavailable")));
     let status = loop {
         match timeout(SOON, stream.message()).await.unwrap() {
@@ -710,7 +710,7 @@ async fn propose(world: &World, command: statemachine::Command) -> u64 {
     unit.unit.position.revision.0
 }
 
-/// Lets go of everything up to now; answers the floor.
+/// Compacts all history up to now, and returns the floor.
 async fn compact(world: &World) -> u64 {
     let view = world.leader().handle.view();
     let mesh = &view.state().mesh;
@@ -732,7 +732,7 @@ async fn compact(world: &World) -> u64 {
     signed.0 + 1
 }
 
-/// A token of a watch on all peers, at a position.
+/// Returns the token of a watch on all peers at a position.
 fn token_at(timeline: u128, revision: u64) -> String {
     let position = statemachine::Position {
         timeline: statemachine::TimelineId(timeline),
@@ -749,10 +749,10 @@ async fn with_token(world: &World, node: u64, token: &str) -> Events {
 }
 
 #[tokio::test]
-async fn what_is_let_go_of_is_refused_and_never_skipped() {
+async fn compacted_revisions_fail_the_watch_and_are_never_skipped() {
     let config = Config {
         limits: Limits {
-            // Nothing is kept for who is slow: it has to be read from history.
+            // The feed keeps no backlog, so a slow watcher must read from history.
             watch_backlog_bytes_max: 1,
             ..Limits::default()
         },
@@ -778,22 +778,22 @@ async fn what_is_let_go_of_is_refused_and_never_skipped() {
     let refused = world.call(OBSERVE, "GET", &path, None).await.refused(410, "compacted");
     assert_eq!(refused["revision"], floor);
     assert!(refused["hint"].as_str().unwrap().contains("snapshot"), "{refused}");
-    // The oldest that works is right below the floor.
+    // The oldest resumable position is directly below the floor.
     let mut oldest = with_token(&world, 1, &token_at(7, floor - 1)).await;
     assert_eq!(oldest.next().await.unwrap().name, "begun");
     let below = with_token(&world, 1, &token_at(7, floor - 2)).await;
     assert_eq!(below.response.status(), 410);
-    // Who was attached got what had left already, and then the truth.
+    // The open watch gets the messages already sent, and then `compacted`.
     let mut seen = Vec::new();
     let end = loop {
-        let event = slow.happens().await;
+        let event = slow.next_non_progress().await;
         match &*event.name {
             "unit" => seen.push(event.data["revision"].as_u64().unwrap()),
             _ => break event,
         }
     };
     assert_eq!(seen, all[..seen.len()]);
-    assert!(seen.len() < all.len(), "the buffers took everything");
+    assert!(seen.len() < all.len(), "the transport buffered all messages, so the watch never fell behind");
     assert_eq!(
         (&end.data["code"], &end.data["revision"]),
         (&json!("compacted"), &json!(floor))
@@ -801,12 +801,12 @@ async fn what_is_let_go_of_is_refused_and_never_skipped() {
     assert_eq!(slow.next().await, None);
     // The trail begins at the floor.
     let mut trail = Events::of(&world, 1, "/meshkit/audit:watch?snapshot=true").await;
-    assert_eq!(trail.happens().await.name, "begun");
-    assert_eq!(trail.happens().await.data["revision"], floor);
+    assert_eq!(trail.next_non_progress().await.name, "begun");
+    assert_eq!(trail.next_non_progress().await.data["revision"], floor);
 }
 
 #[tokio::test]
-async fn positions_off_the_line_are_told_apart() {
+async fn future_and_diverged_tokens_get_distinct_errors() {
     let world = World::three().await;
     world.register("p").await;
     let leader = world.leader_number();
@@ -814,9 +814,9 @@ async fn positions_off_the_line_are_told_apart() {
     let began = std::time::Instant::now();
     let ahead = with_token(&world, leader, &token_at(7, head + 3)).await;
     assert_eq!(ahead.response.status(), 503);
-    assert!(began.elapsed() >= Duration::from_secs(1), "it was not waited for");
+    assert!(began.elapsed() >= Duration::from_secs(1), "the node must wait for the token's revision");
     assert_eq!(ahead.response.headers()["mesh-code"], "future");
-    // What comes meanwhile is not future any more.
+    // A token is accepted if the node reaches its revision while waiting.
     let token = token_at(7, head + 2);
     let (mut reached, _) = tokio::join!(with_token(&world, leader, &token), async {
         tokio::time::sleep(Duration::from_millis(200)).await;
@@ -832,7 +832,7 @@ async fn positions_off_the_line_are_told_apart() {
         ),
         (410, &http::HeaderValue::from_static("diverged"))
     );
-    // A timeline that is cut off: who watches is taken along, and what the old one had beyond is refused.
+    // After a timeline is cut off, open watches continue. A token beyond the fork on the old timeline is rejected.
     let mut live = Events::of(&world, leader, "/meshkit/peers:watch").await;
     let old = live.next().await.unwrap().id.unwrap();
     let fork = head + 2;
@@ -843,7 +843,7 @@ async fn positions_off_the_line_are_told_apart() {
     };
     propose(&world, recovery.into()).await;
     let next = label(&world, "p", "3").await;
-    let unit = live.happens().await;
+    let unit = live.next_non_progress().await;
     assert_eq!(
         (unit.data["revision"].as_u64(), &unit.data["unit"]["timeline"]),
         (Some(next), &json!(format!("{:032x}", 8)))
@@ -860,13 +860,13 @@ async fn positions_off_the_line_are_told_apart() {
 }
 
 #[tokio::test]
-async fn a_node_that_is_not_sound_shows_nothing_more() {
+async fn corrupt_node_ends_and_rejects_watches() {
     let world = World::one().await;
     world.register("p").await;
     let mut events = Events::of(&world, 1, "/meshkit/peers:watch?progressInterval=10s").await;
     assert_eq!(events.next().await.unwrap().name, "begun");
     *world.node(1).facts.corrupt.lock() = true;
-    let end = events.happens().await;
+    let end = events.next_non_progress().await;
     assert_eq!((end.name.as_str(), &end.data["code"]), ("error", &json!("unavailable")));
     assert!(end.id.is_some());
     world
@@ -876,7 +876,7 @@ async fn a_node_that_is_not_sound_shows_nothing_more() {
 }
 
 #[tokio::test]
-async fn a_large_snapshot_comes_in_pieces() {
+async fn large_snapshot_is_sent_in_chunks() {
     let world = World::one().await;
     let fat = "x".repeat(200);
     let labels: std::collections::BTreeMap<String, &str> = (0..10).map(|at| (format!("k{at}"), &*fat)).collect();
@@ -894,7 +894,7 @@ async fn a_large_snapshot_comes_in_pieces() {
     let begun = events.next().await.unwrap();
     let (mut seen, mut pieces) = (Vec::new(), 0);
     loop {
-        let piece = events.happens().await;
+        let piece = events.next_non_progress().await;
         pieces += 1;
         assert_eq!(piece.data["revision"], begun.data["revision"]);
         for item in piece.data["snapshot"]["items"].as_array().unwrap() {
@@ -918,7 +918,7 @@ async fn kinds_and_ids_match_in_any_case() {
     world.register("p1").await;
     for path in ["watch?kinds=Peer&id=P1", "peers:watch?id=P1%20"] {
         let mut events = Events::of(&world, 1, &format!("/meshkit/{path}&snapshot=true")).await;
-        assert_eq!(events.happens().await.name, "begun");
-        assert_eq!(events.happens().await.data["snapshot"]["items"][0]["peer"]["id"], "p1");
+        assert_eq!(events.next_non_progress().await.name, "begun");
+        assert_eq!(events.next_non_progress().await.data["snapshot"]["items"][0]["peer"]["id"], "p1");
     }
 }

@@ -45,18 +45,18 @@ pub const READ: &str = "mesh.read";
 /// One node with its server.
 pub struct Node {
     pub handle: Handle,
-    pub refusals: Arc<Noted>,
+    pub refusals: Arc<RecordedRefusals>,
     pub facts: Arc<Facts>,
     pub replicator: Arc<Replicator>,
     pub stop: CancellationToken,
     pub serving: Option<tokio::task::JoinHandle<()>>,
 }
 
-/// Keeps refusals and failed authentications.
+/// Records rejections and failed authentications.
 #[derive(Default)]
-pub struct Noted(pub Mutex<Vec<Refusal>>, pub Mutex<Vec<AuthFailure>>);
+pub struct RecordedRefusals(pub Mutex<Vec<Refusal>>, pub Mutex<Vec<AuthFailure>>);
 
-impl Refusals for Noted {
+impl Refusals for RecordedRefusals {
     fn note(&self, refusal: Refusal) {
         self.0.lock().push(refusal);
     }
@@ -70,9 +70,9 @@ impl Refusals for Noted {
 #[derive(Default)]
 pub struct Facts {
     pub full: Mutex<bool>,
-    /// Whether asking for alarms panics.
+    /// If true, `alarms` panics.
     pub broken: Mutex<bool>,
-    /// Whether what the node holds is damaged.
+    /// If true, the node reports its state as damaged.
     pub corrupt: Mutex<bool>,
 }
 
@@ -104,16 +104,16 @@ impl NodeFacts for Facts {
     }
 }
 
-/// Listens to peers as a leader's loop does, and finds nobody late.
-pub struct Listening(Mutex<Table>);
+/// Tracks heartbeats as a leader's loop does, but never finds a peer overdue.
+pub struct TestPresence(Mutex<Table>);
 
-impl Default for Listening {
+impl Default for TestPresence {
     fn default() -> Self {
         Self(Mutex::new(Table::new(Terms::default(), 0)))
     }
 }
 
-impl Presence for Listening {
+impl Presence for TestPresence {
     fn beat(&self, peer: &PeerId, known: Known, received_ms: u64, report: Report) -> Option<Beat> {
         let lease_ms = self.0.lock().beat(peer, known, received_ms, report);
         Some(Beat {
@@ -162,7 +162,7 @@ pub struct World {
 }
 
 impl World {
-    /// One node that leads.
+    /// Starts a single-node cluster.
     pub async fn one() -> Self {
         Self::new(1, Config::default()).await
     }
@@ -191,7 +191,7 @@ impl World {
         .await
     }
 
-    /// Three nodes.
+    /// Starts three nodes.
     pub async fn three() -> Self {
         Self::new(3, Config::default()).await
     }
@@ -298,12 +298,12 @@ impl World {
             self.cluster.clone(),
             self.auth_config(),
         ));
-        let refusals = Arc::new(Noted::default());
+        let refusals = Arc::new(RecordedRefusals::default());
         let facts = Arc::new(Facts::default());
         let stop = CancellationToken::new();
         let uri = identity.uri_of(identity.node);
         let auth = Authenticator::new(identity.mesh.clone(), identity.cluster.clone(), &self.auth_config()).unwrap();
-        let presence = Arc::new(Listening::default());
+        let presence = Arc::new(TestPresence::default());
         let parts = Parts {
             cluster: identity.cluster.clone(),
             handle: handle.clone(),
@@ -377,7 +377,7 @@ impl World {
         }
     }
 
-    /// A token of `alice` with one scope, good for an hour.
+    /// Returns a token of `alice` with one scope, valid for an hour.
     pub fn token(&self, scope: &str) -> String {
         self.token_of("alice", scope)
     }
@@ -395,7 +395,7 @@ impl World {
         format!("{message}.{signature}")
     }
 
-    /// The number of the node that leads, from 1.
+    /// Returns the leader's node number, from 1.
     pub fn leader_number(&self) -> u64 {
         let leads = |node: &Node| node.handle.status().is_leader();
         self.nodes
@@ -409,7 +409,7 @@ impl World {
         self.node(self.leader_number())
     }
 
-    /// Any node that does not lead.
+    /// Returns the number of any follower.
     pub fn follower_number(&self) -> u64 {
         self.nodes
             .iter()
@@ -422,7 +422,7 @@ impl World {
         &self.nodes[usize::try_from(number).unwrap() - 1]
     }
 
-    /// A stream to a node's API, from a client with or without a certificate.
+    /// Connects to a node's API, with or without a client certificate.
     pub async fn connect(&self, node: u64, uri: Option<&str>) -> BoxStream {
         let target = Target {
             node: None,
@@ -433,15 +433,15 @@ impl World {
     }
 
     /// Sends a request over HTTP/1.1 on a connection of its own.
-    pub async fn h1(&self, node: u64, uri: Option<&str>, request: Request<Full<Bytes>>) -> Answer {
+    pub async fn h1(&self, node: u64, uri: Option<&str>, request: Request<Full<Bytes>>) -> TestResponse {
         let stream = TokioIo::new(self.connect(node, uri).await);
         let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.unwrap();
         tokio::spawn(connection);
-        Answer::read(sender.send_request(request).await.unwrap()).await
+        TestResponse::read(sender.send_request(request).await.unwrap()).await
     }
 
     /// Sends a request over HTTP/2 on a connection of its own.
-    pub async fn h2(&self, node: u64, uri: Option<&str>, mut request: Request<Full<Bytes>>) -> Answer {
+    pub async fn h2(&self, node: u64, uri: Option<&str>, mut request: Request<Full<Bytes>>) -> TestResponse {
         let stream = TokioIo::new(self.connect(node, uri).await);
         let (mut sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), stream)
             .await
@@ -451,20 +451,20 @@ impl World {
         let path = request.uri().path_and_query().unwrap().as_str().to_owned();
         *request.uri_mut() = format!("https://api{path}").parse().unwrap();
         request.headers_mut().remove(http::header::HOST);
-        Answer::read(sender.send_request(request).await.unwrap()).await
+        TestResponse::read(sender.send_request(request).await.unwrap()).await
     }
 
-    /// A REST call by `alice` with a scope, at a node.
-    pub async fn at(&self, node: u64, scope: &str, verb: &str, path: &str, body: Option<Value>) -> Answer {
+    /// Makes a REST call at a node, as `alice` with a scope.
+    pub async fn at(&self, node: u64, scope: &str, verb: &str, path: &str, body: Option<Value>) -> TestResponse {
         self.h1(node, None, self.request(scope, verb, path, body, &[])).await
     }
 
-    /// A REST call at the first node.
-    pub async fn call(&self, scope: &str, verb: &str, path: &str, body: Option<Value>) -> Answer {
+    /// Makes a REST call at the first node.
+    pub async fn call(&self, scope: &str, verb: &str, path: &str, body: Option<Value>) -> TestResponse {
         self.at(1, scope, verb, path, body).await
     }
 
-    /// A REST call at the first node with more headers.
+    /// Makes a REST call at the first node, with extra headers.
     pub async fn with(
         &self,
         scope: &str,
@@ -472,7 +472,7 @@ impl World {
         path: &str,
         body: Option<Value>,
         headers: &[(&str, &str)],
-    ) -> Answer {
+    ) -> TestResponse {
         self.h1(1, None, self.request(scope, verb, path, body, headers)).await
     }
 
@@ -499,7 +499,7 @@ impl World {
         request.body(Full::new(Bytes::from(body))).unwrap()
     }
 
-    /// A gRPC channel to a node.
+    /// Opens a gRPC channel to a node.
     pub async fn channel(&self, node: u64, uri: Option<&str>) -> Channel {
         let (network, uri) = (self.network.clone(), uri.map(str::to_owned));
         let connect = tower::service_fn(move |_| {
@@ -519,7 +519,7 @@ impl World {
             .unwrap()
     }
 
-    /// A gRPC request by `alice` with a scope.
+    /// Builds a gRPC request as `alice` with a scope.
     pub fn grpc<T>(&self, scope: &str, message: T) -> tonic::Request<T> {
         let mut request = tonic::Request::new(message);
         let bearer = format!("Bearer {}", self.token(scope)).parse().unwrap();
@@ -537,15 +537,15 @@ impl World {
     }
 }
 
-/// An answer that was read to its end.
+/// A fully read HTTP response.
 #[derive(Debug)]
-pub struct Answer {
+pub struct TestResponse {
     pub status: StatusCode,
     pub headers: http::HeaderMap,
     pub body: Bytes,
 }
 
-impl Answer {
+impl TestResponse {
     pub async fn read(response: Response<hyper::body::Incoming>) -> Self {
         let (head, body) = response.into_parts();
         let body = body.collect().await.unwrap().to_bytes();
@@ -566,7 +566,7 @@ impl Answer {
         self.json()
     }
 
-    /// The code of a refusal, whose form is checked.
+    /// Asserts that the response is a well-formed problem document with this status and code, and returns it.
     #[track_caller]
     pub fn refused(&self, status: u16, code: &str) -> Value {
         let problem = self.expect(status);

@@ -21,7 +21,7 @@ use crate::{
     wire::convert,
 };
 
-/// The most shard numbers in one request.
+/// Maximum number of shard numbers in one request.
 const NUMBERS_MAX: usize = 1_000;
 
 /// One owner's load by shard.

@@ -1,4 +1,4 @@
-//! What differs between two revisions.
+//! Compares shard assignments at two revisions.
 
 use std::collections::BTreeMap;
 
@@ -12,14 +12,14 @@ use statemachine::{
 };
 use tonic::Response;
 
-use super::{asked_about, bounded, namespace_id, revision};
+use super::{selected_namespaces, bounded, namespace_id, revision};
 use crate::{
     Error,
     read::history::{self, ReadCancellation},
     services::{Api, ServiceRequest},
 };
 
-/// A namespace's or all namespaces' shards at two revisions.
+/// The differences between two revisions, for one namespace or for all.
 #[derive(Default)]
 struct ShardComparison {
     changes: Vec<v1::ShardChange>,
@@ -54,7 +54,7 @@ impl Api {
         }
         let read = move |cancellation: &ReadCancellation| {
             let after = history::as_of(&view, to, cancellation)?;
-            let before = history::rewound(&view, after.clone(), from, cancellation)?;
+            let before = history::rewind(&view, after.clone(), from, cancellation)?;
             compare(&before, &after, namespace.as_ref(), cancellation)
         };
         let call = &received.call;
@@ -81,8 +81,8 @@ fn compare(
     namespace: Option<&NamespaceId>,
     cancellation: &ReadCancellation,
 ) -> Result<ShardComparison, Error> {
-    let mut namespaces = asked_about(before, namespace);
-    namespaces.extend(asked_about(after, namespace));
+    let mut namespaces = selected_namespaces(before, namespace);
+    namespaces.extend(selected_namespaces(after, namespace));
     namespaces.sort();
     namespaces.dedup();
     if let Some(id) = namespace
@@ -94,7 +94,7 @@ fn compare(
     let mut compared = ShardComparison::default();
     for id in &namespaces {
         if cancellation.is_over() {
-            return Err(history::late());
+            return Err(history::deadline_error());
         }
         compared.add(before, after, id);
     }

@@ -1,4 +1,4 @@
-//! What became of a shard.
+//! The change history of a shard.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use crate::{
     wire::convert,
 };
 
-/// The most changes of a shard that are searched for the beginning of its move.
+/// Maximum number of a shard's changes that are searched for the start of its move.
 const MOVE_CHANGES_MAX: usize = 16;
 
 impl Api {
@@ -50,7 +50,7 @@ impl Api {
             None => page.revision().next(),
             Some(text) => Revision(
                 text.parse()
-                    .map_err(|_| Error::invalid("cursor", "is not one of ours"))?,
+                    .map_err(|_| Error::invalid("cursor", "not a cursor of this list"))?,
             ),
         };
         let (view, most) = (page.view.clone(), page.limit.saturating_add(1));
@@ -59,7 +59,7 @@ impl Api {
             let mut entries = Vec::new();
             for revision in view.changes_before(Kind::Shard, &id, below, most)? {
                 if cancellation.is_over() {
-                    return Err(crate::read::history::late());
+                    return Err(crate::read::history::deadline_error());
                 }
                 let Some(recorded) = view.unit(revision)? else { continue };
                 let Some(mut entry) = entry(&recorded, &id) else {
@@ -81,7 +81,7 @@ impl Api {
                 convert::add_routing(shard, mesh);
             }
         }
-        // What is gone has a history as long as it is kept.
+        // A deleted shard still has a history until it is compacted.
         if found.is_empty() && page.after.is_none() && mesh.shard(&shard).is_none() {
             return Err(missing(mesh, &shard));
         }
@@ -99,7 +99,7 @@ impl Api {
     }
 }
 
-/// Says of a change who wanted it and why, where a controller has made it for an operation.
+/// Adds the requester and reason to a change that a controller made for an operation.
 fn explain(entry: &mut Entry, mesh: &MeshState) {
     let id = entry.operation.parse::<OperationId>().ok();
     let Some(operation) = id.and_then(|id| mesh.operation(&id)) else {
@@ -136,7 +136,7 @@ fn name_plan(entry: &mut Entry, plan: &Plan, shard: &ShardId, mesh: &MeshState) 
     }
 }
 
-/// Returns the plan whose move of a shard began, went on or ended in a unit.
+/// Returns the plan whose move of a shard began, advanced or ended in a unit.
 ///
 /// A move does not store its plan. The unit that began it holds the plan's head, also after the plan was dropped.
 fn plan_of(view: &View, recorded: &Recorded, id: &str) -> Result<Option<Arc<Plan>>, Error> {
@@ -165,14 +165,14 @@ fn advanced_plan(recorded: &Recorded) -> Option<Arc<Plan>> {
     }
 }
 
-/// Returns a shard before and after a unit; none if the unit did not change it.
+/// Returns a shard before and after a unit, or `None` if the unit did not change it.
 fn shard_change<'a>(recorded: &'a Recorded, id: &str) -> Option<(Option<&'a Shard>, Option<&'a Shard>)> {
     let mut all = recorded.unit.changes().iter();
     let change = all.find(|change| change.key().is_some_and(|(kind, of)| kind == Kind::Shard && of == id))?;
     Some((shard(change.before.as_ref()), shard(change.after.as_ref())))
 }
 
-/// What a revision made of a shard.
+/// Builds the history entry for one revision's change to a shard.
 fn entry(recorded: &Recorded, id: &str) -> Option<Entry> {
     let unit = &recorded.unit;
     let (before, after) = shard_change(recorded, id)?;
@@ -181,7 +181,7 @@ fn entry(recorded: &Recorded, id: &str) -> Option<Entry> {
         let moving = shard?.moving.as_ref()?;
         moving.operation.as_ref().map(ToString::to_string)
     };
-    // Where nobody had to be waited for, a move ends where it begins: then the whole change is the operation's.
+    // A move that waits for no peer ends in the unit that begins it. Only the unit's target then names the operation.
     let begun = || match unit.action.as_str() {
         "shards.begin_moves" => unit.target.strip_prefix("operation/").map(str::to_owned),
         _ => None,

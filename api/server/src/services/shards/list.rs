@@ -1,4 +1,4 @@
-//! Lists of shards: which are selected, in what order, and by which way through the state they are found.
+//! Shard lists: filtering, sorting, and the choice of index.
 
 use std::{
     cmp::Reverse,
@@ -20,7 +20,7 @@ use tonic::Response;
 
 use super::{
     namespace_id,
-    pages::{CachedPage, stands_for},
+    pages::{CachedPage, items_hash},
 };
 use crate::{
     Error,
@@ -30,10 +30,11 @@ use crate::{
     wire::{convert, encoded::EncodedResponse},
 };
 
-/// Where more than one in so many peers is asked for, walking over all shards finds a page sooner than their lists do.
+/// If more than one in this many peers is selected, scanning all shards fills a page faster than merging per-owner
+/// indexes.
 const WALK_FROM: usize = 16;
 
-/// What of a list request selects and orders.
+/// The filter and sort order of a list request.
 struct Query {
     namespace: Option<NamespaceId>,
     owner: Option<PeerId>,
@@ -63,7 +64,7 @@ impl Query {
         })
     }
 
-    /// What a cursor of the list is good for.
+    /// Returns the filter that the list's cursors are bound to.
     fn filter(request: &v1::ListShardsRequest) -> Filter {
         let (status, sort) = (
             request.status.to_string(),
@@ -80,7 +81,7 @@ impl Query {
         Filter::new("ListShards", &settings)
     }
 
-    /// The peers whose shards are asked for; none where it does not matter who owns them.
+    /// Returns the selected owners, or `None` if the query does not filter by owner.
     ///
     /// # Errors
     /// `not_found`: there is no such peer, or no such namespace.
@@ -127,17 +128,17 @@ impl Api {
             &request.cursor,
             Query::filter(request),
         )?;
-        let before = self.pages.get(&page.question());
+        let before = self.pages.get(&page.page_query());
         if let Some(before) = before.as_ref().filter(|before| before.position == page.position) {
             self.count("kept");
             return Ok(self.encoded_page(&page, Arc::clone(&before.encoded)));
         }
         let after = page.after.as_deref().map(str::parse::<ShardId>).transpose();
-        let after = after.map_err(|_| Error::invalid("cursor", "is not one of ours"))?;
+        let after = after.map_err(|_| Error::invalid("cursor", "not a cursor of this list"))?;
         let mesh = page.mesh(&self.core.pager, &received.call).await?;
         let found = found(&mesh, &query, after.as_ref(), page.limit.saturating_add(1))?;
         let epoch = mesh.epoch();
-        let shown = stands_for(&found, epoch);
+        let shown = items_hash(&found, epoch);
         let before = before.filter(|before| before.shown == shown);
         self.count(if before.is_some() { "items" } else { "anew" });
         let anew;
@@ -161,7 +162,7 @@ impl Api {
         };
         let encoded = EncodedResponse::new(&[items, &rest.to_wire()])?;
         self.pages.put(Arc::new(CachedPage {
-            question: page.question(),
+            page_query: page.page_query(),
             position: page.position,
             shown,
             last,
@@ -176,7 +177,7 @@ impl Api {
         pages.get_or_create(&PageLabels { made }).inc();
     }
 
-    /// A page that is sent as it was made.
+    /// Builds a response from an already encoded page.
     fn encoded_page(&self, page: &Page, encoded: Arc<EncodedResponse>) -> Response<v1::ListShardsResponse> {
         let mut response = self.page(page, v1::ListShardsResponse::default());
         response.extensions_mut().insert(encoded);
@@ -184,7 +185,7 @@ impl Api {
     }
 }
 
-/// The items of a page as they are sent, in a message that has nothing else; and the last of them where there are more.
+/// Encodes a page's items as a message without other fields. Also returns the last item's name if more remain.
 fn encode_items(page: &Page, found: &[Arc<Shard>], epoch: Epoch) -> (Bytes, Option<String>) {
     let shards = found.iter().map(|shard| convert::shard_in(shard, epoch));
     let (items, last) = page.fit(shards, |last| format!("{}/{}", last.namespace, last.shard));
@@ -195,15 +196,15 @@ fn encode_items(page: &Page, found: &[Arc<Shard>], epoch: Epoch) -> (Bytes, Opti
     (items.to_wire(), last)
 }
 
-/// The next shards of a list, at most `most`.
+/// Returns the next shards of a list, at most `most`.
 fn found(mesh: &MeshState, query: &Query, after: Option<&ShardId>, most: usize) -> Result<Vec<Arc<Shard>>, Error> {
     let owners = query.owners(mesh)?;
     let last = match after {
         None => None,
-        // All pages show one revision, so what was shown is there.
+        // All pages show one revision, so the previous page's last shard exists.
         Some(id) => Some(
             mesh.shard(id)
-                .ok_or_else(|| Error::invalid("cursor", "is not one of ours"))?,
+                .ok_or_else(|| Error::invalid("cursor", "not a cursor of this list"))?,
         ),
     };
     let shards = match query.sort {
@@ -262,8 +263,8 @@ fn by_owner(
     shards.take(most).cloned().collect()
 }
 
-/// What changed last comes first; what changed at one revision, in order of id. There is no list in this order: all that are
-/// selected are looked at, and the first few kept.
+/// Sorts by last change, newest first, then by id. No index has this order, so it scans all selected shards and keeps
+/// the first `most`.
 fn by_change(
     mesh: &MeshState,
     query: &Query,
@@ -299,7 +300,7 @@ fn is_owned(shard: &Shard, owners: &BTreeSet<PeerId>) -> bool {
     shard.owner.as_ref().is_some_and(|owner| owners.contains(owner))
 }
 
-/// The shards of the namespace that is asked for, or all, in order, from the one after `after`.
+/// Iterates in id order over the shards after `after`, in the requested namespace or in all.
 fn walk<'a>(
     mesh: &'a MeshState,
     query: &'a Query,

@@ -1,7 +1,7 @@
-//! Pages of shards as they were sent, kept for who asks the same again.
+//! Cache of encoded shard pages.
 //!
-//! Routers that start together ask for the same thousand shards, and so do those that look whether something has changed. As
-//! long as nothing has, they are sent what the first of them was sent; and where only other records have, its items.
+//! Routers that start together, or that poll for changes, request the same pages. If the revision is unchanged, they
+//! get the cached response. If only other records have changed, the encoded items are reused.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -11,41 +11,40 @@ use tokio::time::Instant;
 
 use crate::{read::paging::PageQuery, wire::encoded::EncodedResponse};
 
-/// The most pages that are kept, however small they are.
+/// Maximum number of cached pages, regardless of their size.
 const PAGES_MAX: usize = 256;
-/// How long one is kept.
+/// Lifetime of a cached page.
 const KEEP: Duration = Duration::from_secs(60);
 
-/// Pages, what was asked for last at the end.
+/// LRU cache of pages, most recently used last.
 pub(crate) struct PageCache {
     kept: Mutex<VecDeque<(Instant, Arc<CachedPage>)>>,
     bytes_max: usize,
 }
 
-/// One page.
+/// A cached page.
 pub(crate) struct CachedPage {
-    pub(crate) question: PageQuery,
+    pub(crate) page_query: PageQuery,
     pub(crate) position: Position,
-    /// What stands for its items: see [`stands_for`].
+    /// Hash of its items: see [`items_hash`].
     pub(crate) shown: Hash,
-    /// The last one of the page, where there are more.
+    /// The name of its last item, if more remain.
     pub(crate) last: Option<String>,
-    /// How many bytes of the message are its items, which come first.
+    /// The encoded length of its items, which come first in the message.
     pub(crate) items: usize,
-    /// As it is sent.
+    /// The encoded response.
     pub(crate) encoded: Arc<EncodedResponse>,
 }
 
 impl CachedPage {
-    /// Its items as they are sent.
+    /// Returns the encoded items.
     pub(crate) fn items(&self) -> &[u8] {
         self.encoded.message().get(..self.items).unwrap_or_default()
     }
 }
 
-/// What stands for the items of a page: which shards were found, each as of when, in which epoch of the mesh. Two pages for
-/// which it is the same show the same.
-pub(crate) fn stands_for(found: &[Arc<Shard>], epoch: Epoch) -> Hash {
+/// Hashes the shards' ids and last changes, and the mesh epoch. Pages with equal hashes have equal items.
+pub(crate) fn items_hash(found: &[Arc<Shard>], epoch: Epoch) -> Hash {
     let mut all = Vec::with_capacity(found.len() * 48);
     all.extend_from_slice(&epoch.0.to_be_bytes());
     for shard in found {
@@ -67,27 +66,27 @@ impl PageCache {
         }
     }
 
-    /// The page that answered this question last.
-    pub(crate) fn get(&self, question: &PageQuery) -> Option<Arc<CachedPage>> {
+    /// Returns the latest page cached for this query.
+    pub(crate) fn get(&self, page_query: &PageQuery) -> Option<Arc<CachedPage>> {
         let mut kept = self.kept.lock();
-        // Before it is looked for: documents were made of pages after they were put here, and time has passed.
+        // Trims first, because entries expire, and grow when their JSON form is added.
         self.trim(&mut kept);
-        let at = kept.iter().position(|(_, page)| page.question == *question)?;
+        let at = kept.iter().position(|(_, page)| page.page_query == *page_query)?;
         let found = kept.remove(at)?;
         let page = Arc::clone(&found.1);
         kept.push_back(found);
         Some(page)
     }
 
-    /// Keeps a page, in the place of the one that answered its question before.
+    /// Caches a page, and replaces any earlier page for its query.
     pub(crate) fn put(&self, page: Arc<CachedPage>) {
         let mut kept = self.kept.lock();
-        kept.retain(|(_, other)| other.question != page.question);
+        kept.retain(|(_, other)| other.page_query != page.page_query);
         kept.push_back((Instant::now() + KEEP, page));
         self.trim(&mut kept);
     }
 
-    /// Forgets what is too old, then what was not asked for longest, until the rest has room.
+    /// Evicts expired pages, then the least recently used ones, until the rest fit.
     fn trim(&self, kept: &mut VecDeque<(Instant, Arc<CachedPage>)>) {
         let now = Instant::now();
         kept.retain(|(until, _)| *until > now);
@@ -105,22 +104,22 @@ mod tests {
     use crate::read::cursor::Filter;
     use statemachine::{Revision, TimelineId};
 
-    /// A page of one namespace, with a message of so many bytes.
+    /// Builds a page of one namespace, with a message of the given size.
     fn page(namespace: &str, bytes: usize) -> Arc<CachedPage> {
         Arc::new(CachedPage {
-            question: question(namespace),
+            page_query: page_query(namespace),
             position: Position {
                 timeline: TimelineId(1),
                 revision: Revision(1),
             },
-            shown: stands_for(&[], Epoch(1)),
+            shown: items_hash(&[], Epoch(1)),
             last: None,
             items: 0,
             encoded: EncodedResponse::new(&[&vec![0; bytes]]).unwrap(),
         })
     }
 
-    fn question(namespace: &str) -> PageQuery {
+    fn page_query(namespace: &str) -> PageQuery {
         PageQuery {
             seeded_at: 0,
             filter: Filter::new("ListShards", &[namespace]),
@@ -132,20 +131,20 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn pages_are_bounded_in_memory_and_time() {
         let pages = PageCache::new(1_000);
-        let kept = |name: &str| pages.get(&question(name)).is_some();
+        let kept = |name: &str| pages.get(&page_query(name)).is_some();
         pages.put(page("a", 400));
         pages.put(page("b", 400));
         assert!(kept("a"));
-        // Who was not asked for longest makes room.
+        // The least recently used page is evicted.
         pages.put(page("c", 400));
         assert_eq!(["a", "b", "c"].map(kept), [true, false, true]);
-        // What is too large for all of it is not kept, and takes nobody's place for long.
+        // A page larger than the whole cache is evicted immediately.
         pages.put(page("d", 2_000));
         assert_eq!(["a", "c", "d"].map(kept), [false, false, false]);
-        // A document counts as soon as there is one.
+        // The JSON form counts towards the size once it exists.
         pages.put(page("e", 400));
         pages.put(page("f", 400));
-        let text = pages.get(&question("f")).unwrap().encoded.text(|| Ok(vec![b'x'; 500]));
+        let text = pages.get(&page_query("f")).unwrap().encoded.text(|| Ok(vec![b'x'; 500]));
         assert_eq!(text.unwrap().len(), 500);
         assert_eq!(["e", "f"].map(kept), [false, true]);
         tokio::time::advance(KEEP).await;
@@ -153,12 +152,12 @@ mod tests {
     }
 
     #[test]
-    fn a_page_that_answers_again_takes_the_place_of_the_one_before() {
+    fn new_page_replaces_the_cached_page_of_the_same_query() {
         let pages = PageCache::new(1_000);
         for bytes in [100, 200] {
             pages.put(page("a", bytes));
         }
         assert_eq!(pages.kept.lock().len(), 1);
-        assert_eq!(pages.get(&question("a")).unwrap().encoded.message().len(), 200);
+        assert_eq!(pages.get(&page_query("a")).unwrap().encoded.message().len(), 200);
     }
 }

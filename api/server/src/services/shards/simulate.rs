@@ -1,5 +1,5 @@
-//! What a change would move, held against the guardrails and the limits. Nothing is done, and nothing of it is on the write
-//! path: a node plays it on its own view. Only the leader knows the peers' load.
+//! Simulates the moves that a change would cause, and checks them against guardrails and limits. A node computes this
+//! on its own view, off the write path, and changes nothing. Only the leader knows the peers' load.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,7 +20,7 @@ use statemachine::{
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::Response;
 
-use super::{asked_about, bounded, namespace_id};
+use super::{selected_namespaces, bounded, namespace_id};
 use crate::{
     Error,
     call::Call,
@@ -33,14 +33,14 @@ use crate::{
     wire::convert,
 };
 
-/// How long a move takes where nothing is said.
+/// Default duration of a move.
 const MOVE_TIME_MS: u64 = 2_000;
-/// How long a move can be said to take: a millisecond to a day, as the longest step may.
+/// Allowed range for the duration of a move: from a millisecond to a day, the longest step timeout.
 const MOVE_TIMES_MS: RangeInclusive<u64> = 1..=86_400_000;
-/// The most peers that one scenario names.
+/// Maximum number of peers and zones in one scenario.
 const NAMED_MAX: usize = 10_000;
 
-/// A request that has been taken apart.
+/// A validated simulation request.
 struct SimulationRequest {
     namespace: Option<NamespaceId>,
     scenario: simulate::Scenario,
@@ -92,7 +92,7 @@ impl SimulationRequest {
     }
 }
 
-/// The ceiling that a request brings along.
+/// Validates a request's `moved_permille_max`.
 pub(in crate::services) fn check_ceiling(moved_permille_max: Option<u32>) -> Result<(), Error> {
     match moved_permille_max {
         Some(1_001..) => Err(Error::invalid("movedPermilleMax", "tenths of a percent: 0 to 1000")),
@@ -110,15 +110,15 @@ struct ScenarioResult {
     copied: u32,
     unowned: u32,
     held: u32,
-    /// The namespace that has the most shards left without an owner, and how many.
-    bare: Option<(u32, NamespaceId)>,
-    /// The namespace with the least distance to its ceiling: share, ceiling.
-    widest: Option<(u32, u32, NamespaceId)>,
-    /// Moves of the namespace in which they take the most rounds.
+    /// The namespace with the most unowned shards, and their number.
+    most_unowned: Option<(u32, NamespaceId)>,
+    /// The namespace closest to its limit of moved shards, with its share and that limit.
+    closest_to_limit: Option<(u32, u32, NamespaceId)>,
+    /// The highest number of rounds that any namespace needs.
     rounds: u64,
-    /// Moves that each peer takes part in.
+    /// The number of moves that each peer takes part in.
     peers: BTreeMap<PeerId, u64>,
-    /// The longest that one move may take, in ms.
+    /// The maximum duration of one move, in ms.
     move_ms_max: u64,
 }
 
@@ -128,37 +128,37 @@ struct SimulationPermit {
     _place: OwnedSemaphorePermit,
 }
 
-/// It was not played in time.
-pub(in crate::services) fn late() -> Error {
-    Error::new(Code::DeadlineExceeded, "it was not worked out in time")
-        .hint("ask about one namespace, or wait longer: the time grows with shards, peers and replicas")
+/// Returns the error for a computation that missed its deadline.
+pub(in crate::services) fn deadline_error() -> Error {
+    Error::new(Code::DeadlineExceeded, "cannot compute the placement before the deadline")
+        .hint("name one namespace, or use a longer timeout: the time grows with shards, peers and replicas")
 }
 
 impl Api {
-    /// Works out what keeps a processor busy for long, once there is a place for it.
+    /// Runs a CPU-heavy computation once a permit is available.
     ///
     /// # Errors
-    /// What the work says, `rate_limited` where the caller has as many already as it may, `deadline_exceeded` where it takes
-    /// too long, or others do.
-    pub(in crate::services) async fn worked_out<T: Send + 'static>(
+    /// The computation's own error, `rate_limited` if the caller's quota is exhausted, or `deadline_exceeded` if
+    /// computing or queueing takes too long.
+    pub(in crate::services) async fn run_computation<T: Send + 'static>(
         &self,
         call: &Call,
         work: impl FnOnce(&ReadCancellation) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         let place = self.simulation(call).await?;
         let work = move |cancellation: &ReadCancellation| {
-            // Given back when it ends, whether or not anybody still waits for it.
+            // Released when the computation ends, even if the caller has stopped waiting.
             let _place = place;
             work(cancellation)
         };
         let done = self.core.history.read(&call.request_id, call.deadline, work).await;
         done.map_err(|error| match error.code() {
-            Code::DeadlineExceeded => late(),
+            Code::DeadlineExceeded => deadline_error(),
             _ => error,
         })
     }
 
-    /// A place for what keeps a processor busy for long.
+    /// Waits for a permit for a CPU-heavy computation.
     async fn simulation(&self, call: &Call) -> Result<SimulationPermit, Error> {
         let share = self
             .simulated_for
@@ -169,24 +169,24 @@ impl Api {
                 _share: share,
                 _place: place,
             }),
-            Ok(Err(_)) | Err(_) => Err(late()),
+            Ok(Err(_)) | Err(_) => Err(deadline_error()),
         }
     }
 
-    pub(super) async fn shards_simulated(
+    pub(super) async fn handle_simulation(
         &self,
         received: ServiceRequest<v1::SimulateShardsRequest>,
     ) -> Result<Response<v1::SimulateShardsResponse>, Error> {
         let ServiceRequest { call, headers, message } = received;
-        // Large requests are made small before anything is waited for.
+        // Parses first, so that a large message is not held while waiting.
         let asked = SimulationRequest::of(message)?;
-        let view = self.viewed(&headers, &call).await?;
+        let view = self.read_view(&headers, &call).await?;
         let revision = view.position().revision;
         let loads = self.core.rebalancer.loads().smoothed;
         let play = move |cancellation: &ReadCancellation| play(&view.state().mesh, &loads, &asked, cancellation);
         let answer = v1::SimulateShardsResponse {
             revision: revision.0,
-            ..self.worked_out(&call, play).await?
+            ..self.run_computation(&call, play).await?
         };
         Ok(self.at(revision, answer))
     }
@@ -203,11 +203,11 @@ fn play(
     }
     let mut played = ScenarioResult::default();
     let mut stage = simulate::Stage::new(mesh, &asked.scenario, loads)?;
-    for id in asked_about(mesh, asked.namespace.as_ref()) {
+    for id in selected_namespaces(mesh, asked.namespace.as_ref()) {
         let namespace = existing(mesh, &id)?;
         let simulation = stage
             .play(mesh, namespace, &|| !cancellation.is_over())?
-            .ok_or_else(late)?;
+            .ok_or_else(deadline_error)?;
         played.add(mesh, namespace, &simulation, asked.moved_permille_max);
     }
     Ok(played.answer(mesh, asked))
@@ -230,11 +230,11 @@ impl ScenarioResult {
         self.held += small(simulation.held);
         if simulation.unowned > 0
             && self
-                .bare
+                .most_unowned
                 .as_ref()
                 .is_none_or(|(most, _)| u64::from(*most) < simulation.unowned)
         {
-            self.bare = Some((small(simulation.unowned), id.clone()));
+            self.most_unowned = Some((small(simulation.unowned), id.clone()));
         }
         let (share, limit) = (
             small(simulation.avoidable_permille()),
@@ -243,8 +243,8 @@ impl ScenarioResult {
         let nearer = |(other, most, _): &(u32, u32, NamespaceId)| {
             i64::from(*most) - i64::from(*other) > i64::from(limit) - i64::from(share)
         };
-        if self.widest.as_ref().is_none_or(nearer) {
-            self.widest = Some((share, limit, id.clone()));
+        if self.closest_to_limit.as_ref().is_none_or(nearer) {
+            self.closest_to_limit = Some((share, limit, id.clone()));
         }
         let moves = simulation.moved.len() as u64;
         self.rounds = self.rounds.max(moves.div_ceil(u64::from(policy.moves_max.max(1))));
@@ -315,10 +315,10 @@ impl ScenarioResult {
         }
     }
 
-    /// What the change would be held against, each by the code that it would be refused with.
+    /// Returns the guardrails that apply to the change, each named by its error code.
     fn guardrails(&self, mesh: &MeshState, scenario: &simulate::Scenario) -> Vec<Guardrail> {
         let mut all = Vec::new();
-        if let Some((share, limit, id)) = &self.widest {
+        if let Some((share, limit, id)) = &self.closest_to_limit {
             all.push(Guardrail {
                 rule: "moves_too_many".to_owned(),
                 measured: format!("{} of namespace {id}", percent(*share)),
@@ -326,13 +326,13 @@ impl ScenarioResult {
                 passed: share <= limit,
             });
         }
-        let bare = match &self.bare {
+        let most_unowned = match &self.most_unowned {
             Some((count, id)) => format!("{count} shards of namespace {id} without an owner"),
             None => "every shard has an owner".to_owned(),
         };
         all.push(Guardrail {
             rule: "no_eligible_peer".to_owned(),
-            measured: bare,
+            measured: most_unowned,
             limit: "every shard has an owner".to_owned(),
             passed: self.unowned == 0,
         });
@@ -352,7 +352,7 @@ impl ScenarioResult {
         let going = mesh.peers_after(None).map(|peer| &**peer);
         let going = going.filter(|peer| named.contains(&peer.id) || zones.contains(peer.spec.zone.as_str()));
         let going: BTreeSet<&PeerId> = going.map(|peer| &peer.id).collect();
-        // As the drain itself would have it: of one peer by name, or of several at once.
+        // Uses the drain's own rule, which differs for one named peer and for several.
         let needed = match going.len() {
             0 | 1 if zones.is_empty() => mesh.settings().peers_active_min,
             _ => drain_peers::needed(mesh),

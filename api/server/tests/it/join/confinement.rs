@@ -52,7 +52,7 @@ async fn delete_carts(world: &World) {
 }
 
 async fn next_unit(events: &mut Events) -> Value {
-    let event = events.happens().await;
+    let event = events.next_non_progress().await;
     assert_eq!(event.name, "unit", "{event:?}");
     event.data["unit"].clone()
 }
@@ -89,7 +89,7 @@ async fn join_credential_reads_only_the_map_of_its_service() {
     // The two watches have equal filters, but must not share messages.
     let (mut unconfined, _) = admin.watch(SHARDS).await;
     let (mut events, _) = shop.watch(&format!("{SHARDS}&snapshot=true")).await;
-    let snapshot = events.happens().await.data;
+    let snapshot = events.next_non_progress().await.data;
     let located = shop.get(LOCATE).await.expect(200);
     let paused = hold(&world, "carts/0", "pause").await;
     let unit = next_unit(&mut events).await;
@@ -123,7 +123,7 @@ async fn namespace_recreated_for_another_service_is_hidden_in_both_directions() 
     let own_shards = "/meshkit/shards:watch?peer=shop";
     let (_, before_peer) = Caller::admin(&world).watch(own_shards).await;
     serve(&world, "carts", "shop", "EXCLUSIVE").await;
-    assert_eq!(waiting.happens().await.data["code"], "compacted");
+    assert_eq!(waiting.next_non_progress().await.data["code"], "compacted");
 
     let (mut open, token) = shop.watch(SHARDS).await;
     let resume = format!("{SHARDS}&token={token}");
@@ -131,7 +131,7 @@ async fn namespace_recreated_for_another_service_is_hidden_in_both_directions() 
     delete_carts(&world).await;
     bank.get(&resume).await.refused(410, "compacted");
     serve(&world, "carts", "bank", "AFFINITY").await;
-    assert_eq!(open.happens().await.data["code"], "compacted");
+    assert_eq!(open.next_non_progress().await.data["code"], "compacted");
     shop.get(&resume).await.refused(403, "scope_missing");
     bank.get(&resume).await.refused(410, "compacted");
     let first = next_unit(&mut namespaces).await;

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::{
     watches::Events,
-    world::{ADMIN, Answer, World},
+    world::{ADMIN, TestResponse, World},
 };
 
 const JOIN: &str = "/meshkit/services/orders:join";
@@ -60,20 +60,20 @@ impl<'a> Caller<'a> {
         request
     }
 
-    async fn send(&self, verb: &str, path: &str, body: Option<Value>) -> Answer {
+    async fn send(&self, verb: &str, path: &str, body: Option<Value>) -> TestResponse {
         self.world.h1(self.node, None, self.request(verb, path, body)).await
     }
 
-    async fn get(&self, path: &str) -> Answer {
+    async fn get(&self, path: &str) -> TestResponse {
         self.send("GET", path, None).await
     }
 
-    async fn post(&self, path: &str, body: Value) -> Answer {
+    async fn post(&self, path: &str, body: Value) -> TestResponse {
         self.send("POST", path, Some(body)).await
     }
 
     /// Calls a verb of a peer, such as `a:heartbeat`.
-    async fn peer(&self, verb: &str) -> Answer {
+    async fn peer(&self, verb: &str) -> TestResponse {
         self.post(&format!("/meshkit/peers/{verb}"), json!({})).await
     }
 
@@ -92,7 +92,7 @@ impl<'a> Caller<'a> {
     async fn watch(&self, path: &str) -> (Events, String) {
         let mut events = Events::open(self.world, self.node, false, self.request("GET", path, None)).await;
         assert_eq!(events.response.status(), 200, "{path}");
-        let token = events.happens().await.id.unwrap_or_default();
+        let token = events.next_non_progress().await.id.unwrap_or_default();
         (events, token)
     }
 }

@@ -71,7 +71,7 @@ async fn leaving_deregistration_and_revocation_end_the_secret_and_its_watch() {
         };
         ended.expect(200);
         peer.get(CAN_I).await.refused(401, "unauthenticated");
-        assert_eq!(events.happens().await.data["code"], "unauthenticated", "{id}");
+        assert_eq!(events.next_non_progress().await.data["code"], "unauthenticated", "{id}");
     }
 }
 

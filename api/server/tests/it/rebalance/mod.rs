@@ -10,16 +10,16 @@ use statemachine::{AdvancePlan, Placement, ShapeNamespace, record::Guardrail};
 
 use crate::{
     shards::propose,
-    world::{ADMIN, Answer, OPERATE, World},
+    world::{ADMIN, TestResponse, OPERATE, World},
 };
 
 const PLANS: &str = "/meshkit/rebalance-plans";
 
-async fn post(world: &World, scope: &str, path: &str, body: Value) -> Answer {
+async fn post(world: &World, scope: &str, path: &str, body: Value) -> TestResponse {
     world.at(world.leader_number(), scope, "POST", path, Some(body)).await
 }
 
-async fn set(world: &World, settings: Value) -> Answer {
+async fn set(world: &World, settings: Value) -> TestResponse {
     let body = json!({ "settings": settings });
     world
         .at(world.leader_number(), ADMIN, "PATCH", "/meshkit/config", Some(body))
@@ -58,7 +58,7 @@ async fn create(world: &World) -> Value {
     post(world, OPERATE, PLANS, request).await.expect(200)
 }
 
-async fn act(world: &World, plan: &Value, verb: &str) -> Answer {
+async fn act(world: &World, plan: &Value, verb: &str) -> TestResponse {
     post(world, OPERATE, &format!("{}:{verb}", path_of(plan)), json!({})).await
 }
 

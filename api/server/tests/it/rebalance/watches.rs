@@ -9,13 +9,13 @@ use crate::{watches::Events, world::World};
 /// Opens a watch, and returns it with the records of its snapshot.
 async fn open(world: &World, path: &str, query: &str) -> (Events, Value) {
     let mut events = Events::of(world, 1, &format!("{path}?snapshot=true{query}")).await;
-    assert_eq!(events.happens().await.name, "begun");
-    let items = events.happens().await.data["snapshot"]["items"].take();
+    assert_eq!(events.next_non_progress().await.name, "begun");
+    let items = events.next_non_progress().await.data["snapshot"]["items"].take();
     (events, items)
 }
 
 async fn next_changes(events: &mut Events) -> Value {
-    events.happens().await.data["unit"]["changes"].take()
+    events.next_non_progress().await.data["unit"]["changes"].take()
 }
 
 #[tokio::test]
@@ -31,12 +31,12 @@ async fn plan_watch_shows_guardrail_hits_and_progress_and_resumes() {
         column(&next_changes(&mut pending).await, "type"),
         json!(["REMOVED", "REMOVED"])
     );
-    let token = events.happens().await.id.unwrap();
+    let token = events.next_non_progress().await.id.unwrap();
     advance(&world, &plan, Some(Guardrail::new(GuardrailRule::MassSilence, 50, 30))).await;
     advance(&world, &plan, None).await;
 
     let mut resumed = Events::of(&world, 1, &format!("{path}?id={id}&token={token}")).await;
-    assert_eq!(resumed.happens().await.name, "begun");
+    assert_eq!(resumed.next_non_progress().await.name, "begun");
     for events in [&mut events, &mut resumed] {
         let hit = &next_changes(events).await[0]["after"]["rebalancePlan"]["throttled"];
         assert_eq!(

@@ -1,4 +1,4 @@
-//! Planned and emergency failovers, and the requests, watches and cursors that live through them.
+//! Planned and emergency failovers, and the requests, watches and cursors that span them.
 
 use std::time::Duration;
 
@@ -174,7 +174,7 @@ async fn retry_at_the_new_active_cluster_gets_the_first_response() {
 async fn watches_cursors_and_long_polls_cross_a_hand_over() {
     let (a, b) = pair(1, 1).await;
     let mut watch = Events::of(&a, 1, "/meshkit/peers:watch?progressInterval=0.1s").await;
-    watch.happens().await;
+    watch.next_non_progress().await;
     post(&a, PROMOTE, &json!({ "confirm": "c2" }), &[]).await.expect(200);
     let poll = format!("/meshkit/operations/{}?waitVersion=99", running(&a));
     let (polled, ()) = tokio::join!(get(&a, &poll, &[]), async {
@@ -182,7 +182,7 @@ async fn watches_cursors_and_long_polls_cross_a_hand_over() {
         hand_over(&a).await;
     });
     assert_eq!(polled.refused(503, "not_active")["activeCluster"], "c2");
-    // Each cluster now takes the other for the active one, and the request must not circle.
+    // Each cluster now considers the other one active, and the request must not loop.
     get(&a, "/meshkit/peers", &[FORWARD]).await.refused(503, "not_active");
     let page = get(&a, "/meshkit/clusters?limit=1", &[LOCAL]).await.expect(200);
     let next = format!("/meshkit/clusters?cursor={}", page["nextCursor"].as_str().unwrap());
@@ -193,12 +193,12 @@ async fn watches_cursors_and_long_polls_cross_a_hand_over() {
     assert_eq!(get(&b, &poll, &[]).await.expect(200)["state"], "SUCCEEDED");
     b.register("p1").await;
     replicate(&b, &a).await;
-    assert_eq!(watch.happens().await.data["unit"]["target"], "peer/p1");
+    assert_eq!(watch.next_non_progress().await.data["unit"]["target"], "peer/p1");
     assert_eq!(watch.next().await.unwrap().data["progress"]["epoch"], 1);
 
     b.register("p2").await;
     *a.leader().replicator.staleness.lock() = Duration::from_secs(11);
-    let end = watch.happens().await.data;
+    let end = watch.next_non_progress().await.data;
     assert_eq!(end["code"], "not_active");
     let mut resumed = Events::of(
         &b,
@@ -206,8 +206,8 @@ async fn watches_cursors_and_long_polls_cross_a_hand_over() {
         &format!("/meshkit/peers:watch?token={}", end["token"].as_str().unwrap()),
     )
     .await;
-    resumed.happens().await;
-    assert_eq!(resumed.happens().await.data["unit"]["target"], "peer/p2");
+    resumed.next_non_progress().await;
+    assert_eq!(resumed.next_non_progress().await.data["unit"]["target"], "peer/p2");
 }
 
 #[tokio::test]
@@ -263,11 +263,11 @@ async fn reseed_drops_cut_history_from_watches_and_its_tail_imports_once() {
     let (a, b) = pair(1, 1).await;
     let fork = a.leader().handle.view().position().revision;
     let mut watch = Events::of(&a, 1, "/meshkit/peers:watch").await;
-    let shared = watch.happens().await.id.unwrap();
+    let shared = watch.next_non_progress().await.id.unwrap();
     set(&a, "limits.peers", json!(500)).await.expect(200);
     for id in ["lost-1", "lost-2"] {
         a.register(id).await;
-        watch.happens().await;
+        watch.next_non_progress().await;
     }
     let cut = a.leader().handle.view().raw_units(fork.next(), 9, 1 << 20).unwrap();
     post(&b, PROMOTE, &json!({ "emergency": true, "confirm": "c2" }), &[])
@@ -280,7 +280,7 @@ async fn reseed_drops_cut_history_from_watches_and_its_tail_imports_once() {
     old.propose_cluster(cluster::Command::Fence { stamp, term, cause }, soon())
         .await
         .unwrap();
-    let end = watch.happens().await.data;
+    let end = watch.next_non_progress().await.data;
     assert_eq!((&end["activeCluster"], &end["epoch"]), (&json!("c2"), &json!(1026)));
     let table = routing_of(&a).await;
     assert_eq!((&*table.active, table.epoch, table.revision), ("c2", 1026, 0));
@@ -291,8 +291,8 @@ async fn reseed_drops_cut_history_from_watches_and_its_tail_imports_once() {
         .await
         .unwrap();
     let mut resumed = Events::of(&a, 1, &format!("/meshkit/peers:watch?token={shared}")).await;
-    resumed.happens().await;
-    assert_eq!(resumed.happens().await.data["unit"]["target"], "peer/kept");
+    resumed.next_non_progress().await;
+    assert_eq!(resumed.next_non_progress().await.data["unit"]["target"], "peer/kept");
 
     let units: Vec<String> = cut.iter().map(|raw| BASE64_STANDARD.encode(&raw.bytes)).collect();
     let (import, body) = (
@@ -314,7 +314,7 @@ async fn reseed_drops_cut_history_from_watches_and_its_tail_imports_once() {
         .await
         .refused(400, "invalid_argument");
     replicate(&b, &a).await;
-    assert_eq!(resumed.happens().await.data["unit"]["action"], "replication.import");
+    assert_eq!(resumed.next_non_progress().await.data["unit"]["action"], "replication.import");
     let beyond = format!("/meshkit/peers:watch?token={}", end["token"].as_str().unwrap());
     assert_eq!(get(&a, &beyond, &[]).await.json()["code"], "diverged");
 }

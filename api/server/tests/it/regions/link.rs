@@ -7,11 +7,11 @@ use meshkit_api_server::{Config, Limits};
 use proto::link::{self, Envelope};
 
 use super::enroll;
-use crate::world::{ADMIN, Answer, World};
+use crate::world::{ADMIN, TestResponse, World};
 
 const REMOTE: Option<&str> = Some("spiffe://m1/cluster/c2/node/1");
 
-async fn call(world: &World, certificate: Option<&str>, body: Bytes) -> Answer {
+async fn call(world: &World, certificate: Option<&str>, body: Bytes) -> TestResponse {
     let request = Request::post(link::PATH)
         .header("content-type", "application/grpc")
         .header("authorization", format!("Bearer {}", world.token(ADMIN)));

@@ -15,7 +15,7 @@ use statemachine::{
 use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
 
-use crate::world::{ADMIN, Answer, World};
+use crate::world::{ADMIN, TestResponse, World};
 
 const LOCAL: (&str, &str) = ("mesh-consistency", "local");
 const FORWARD: (&str, &str) = ("mesh-route", "forward");
@@ -131,7 +131,7 @@ pub async fn replicate(from: &World, to: &World) {
     settle(to).await;
 }
 
-async fn get(world: &World, path: &str, headers: &[(&str, &str)]) -> Answer {
+async fn get(world: &World, path: &str, headers: &[(&str, &str)]) -> TestResponse {
     world.with(ADMIN, "GET", path, None, headers).await
 }
 
@@ -141,18 +141,18 @@ async fn routing_of(world: &World) -> v1::Routing {
 }
 
 /// Sends a POST of the admin `alice` to the leader.
-async fn post(world: &World, path: &str, body: &Value, headers: &[(&str, &str)]) -> Answer {
+async fn post(world: &World, path: &str, body: &Value, headers: &[(&str, &str)]) -> TestResponse {
     post_as("alice", world, path, body, headers).await
 }
 
-async fn post_as(admin: &str, world: &World, path: &str, body: &Value, headers: &[(&str, &str)]) -> Answer {
+async fn post_as(admin: &str, world: &World, path: &str, body: &Value, headers: &[(&str, &str)]) -> TestResponse {
     let mut request = world.request(ADMIN, "POST", path, Some(body.clone()), headers);
     let bearer = format!("Bearer {}", world.token_of(admin, ADMIN));
     request.headers_mut().insert("authorization", bearer.parse().unwrap());
     world.h1(world.leader_number(), None, request).await
 }
 
-async fn set(world: &World, name: &str, value: Value) -> Answer {
+async fn set(world: &World, name: &str, value: Value) -> TestResponse {
     let body = json!({ "settings": { name: value } });
     world
         .with(ADMIN, "PATCH", "/meshkit/config", Some(body), &[FORWARD])

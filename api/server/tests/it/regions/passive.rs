@@ -269,7 +269,7 @@ async fn active_cluster_serves_the_mesh_only_under_its_lease() {
         .await
         .refused(400, "invalid_argument");
     let mut watch = Events::of(&a, 1, "/meshkit/peers:watch").await;
-    let token = watch.happens().await.id.unwrap();
+    let token = watch.next_non_progress().await.id.unwrap();
 
     // A lease of the settled voters replaces the earlier one, and has expired.
     lease(Duration::ZERO);
@@ -281,7 +281,7 @@ async fn active_cluster_serves_the_mesh_only_under_its_lease() {
     ] {
         assert_eq!(answer.refused(503, "not_active")["measured"], "no lease");
     }
-    assert_eq!(watch.happens().await.data["code"], "not_active");
+    assert_eq!(watch.next_non_progress().await.data["code"], "not_active");
     assert_eq!(get(&a, "/readyz?role=active", &[]).await.status, 503);
     let invite = &methods::by_action("members.invite").unwrap().http.template.text;
     post(&a, invite, &json!({}), &[]).await.expect(200);
