@@ -1,8 +1,7 @@
-//! The storage this crate stands on: a small, blocking, ordered key-value engine.
+//! The storage interface: a small, blocking, ordered key-value engine.
 //!
-//! Everything that touches a disk goes through [`Engine`], so that a simulated disk can stand in
-//! for the real one and every fault a disk can have is reachable in a test. A node opens two
-//! engines, one per [`Store`]: the log must be synced all the time, the state almost never.
+//! All disk access goes through [`Engine`], so that tests can substitute a simulated disk and inject any disk fault. A
+//! node opens one engine per [`Store`]. The log is synced constantly, the state rarely.
 
 use std::fmt;
 use std::io;
@@ -24,7 +23,7 @@ pub mod memory;
 /// The two engines of a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash, PartialOrd, Ord)]
 pub enum Store {
-    /// The Raft log, the vote, and what else must survive a power cut.
+    /// The Raft log, the vote, and other data that must survive a power loss.
     Log,
     /// The replicated state and its history: can always be rebuilt from log and snapshots.
     State,
@@ -45,7 +44,7 @@ impl Store {
         }
     }
 
-    /// Its name, as directory and in errors.
+    /// Returns the name used for its directory and in errors.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Log => "log",
@@ -61,11 +60,11 @@ pub enum Table {
     Log,
     /// Vote, committed and purged log ids, and the format marker of the log store.
     LogMeta,
-    /// Which generation is current, its position and checks, and the format marker.
+    /// The current generation with its position and checksums, and the format marker.
     StateMeta,
     /// Generation and record key to record.
     Records,
-    /// Generation and revision to everything that happened in that revision.
+    /// Generation and revision to that revision's unit.
     History,
     /// Generation, record key and revision: which revisions touched a record.
     Index,
@@ -74,7 +73,7 @@ pub enum Table {
 }
 
 impl Table {
-    /// Its name on disk, in errors and in metrics.
+    /// Returns the name used on disk, in errors and in metrics.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Log => "log",
@@ -94,15 +93,14 @@ impl fmt::Display for Table {
     }
 }
 
-/// What a write has to survive.
+/// The failures that a write must survive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 pub enum Durability {
-    /// A power cut, from the moment `write` returns.
+    /// Survives a power loss once `write` has returned.
     Synced,
-    /// The death of the process. A power cut may take it, but only together with everything
-    /// written after it.
+    /// Survives a process crash. A power loss may drop it, but only together with all later writes.
     Logged,
-    /// Nothing, until the next [`Engine::flush`].
+    /// Not durable until the next [`Engine::flush`].
     Unlogged,
 }
 
@@ -111,7 +109,7 @@ pub enum Durability {
 pub enum Change {
     /// Sets a key.
     Put {
-        /// Where.
+        /// The table.
         table: Table,
         /// Key.
         key: Vec<u8>,
@@ -120,14 +118,14 @@ pub enum Change {
     },
     /// Removes a key, if present.
     Delete {
-        /// Where.
+        /// The table.
         table: Table,
         /// Key.
         key: Vec<u8>,
     },
     /// Removes all keys in `from..to`.
     DeleteRange {
-        /// Where.
+        /// The table.
         table: Table,
         /// First key removed.
         from: Vec<u8>,
@@ -136,7 +134,7 @@ pub enum Change {
     },
 }
 
-/// Changes that become visible and durable together or not at all, in order.
+/// Changes that are applied in order, and become visible and durable atomically.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct Batch {
     changes: Vec<Change>,
@@ -193,7 +191,7 @@ impl Batch {
         self.bytes
     }
 
-    /// Whether there is nothing in it.
+    /// Returns true if the batch has no changes.
     pub fn is_empty(&self) -> bool {
         self.changes.is_empty()
     }
@@ -209,14 +207,14 @@ pub struct KeyRange {
     pub table: Table,
     /// First key.
     pub from: Vec<u8>,
-    /// First key that is not part of it any more.
+    /// Exclusive end key.
     pub to: Vec<u8>,
 }
 
-/// What [`Engine::export`] shows.
+/// An event of [`Engine::export`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Visit {
-    /// From here on every row is shown as it was at this instant.
+    /// The snapshot is taken. All following rows are as of this instant.
     Pinned,
     /// A row.
     Row(Table, Row),
@@ -224,9 +222,9 @@ pub enum Visit {
 
 /// A blocking, ordered key-value engine with atomic batches.
 ///
-/// Calls block for as long as the disk takes; callers keep them off async worker threads. A write
-/// is visible to every read that starts after it returned. After an error from `write`, `flush`
-/// or `delete_range` the engine's content is unknown until it is opened anew: callers stop.
+/// Calls block on the disk, so callers keep them off async worker threads. A write is visible to every read that starts
+/// after it returns. After an error from `write`, `flush` or `delete_range`, the content is unknown until the engine is
+/// reopened, so callers must stop.
 pub trait Engine: Send + Sync + 'static {
     /// Applies a batch.
     fn write(&self, batch: Batch, durability: Durability) -> Result<(), EngineError>;
@@ -241,33 +239,30 @@ pub trait Engine: Send + Sync + 'static {
     /// Removes all keys in `from..to`, durable no later than the next synced write or flush.
     fn delete_range(&self, table: Table, from: &[u8], to: &[u8]) -> Result<(), EngineError>;
 
-    /// Makes everything written so far durable, all tables at one point in the order of writes.
+    /// Makes all writes so far durable, atomically across tables.
     fn flush(&self) -> Result<(), EngineError>;
 
-    /// The value of a key.
+    /// Returns the value of a key.
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
 
-    /// The first `limit` rows with keys in `from..to`, ascending.
+    /// Returns the first `limit` rows with keys in `from..to`, ascending.
     fn scan(&self, table: Table, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Row>, EngineError>;
 
-    /// The last row with a key in `from..to`.
+    /// Returns the last row with a key in `from..to`.
     fn last(&self, table: Table, from: &[u8], to: &[u8]) -> Result<Option<Row>, EngineError>;
 
-    /// Visits the rows of `ranges`, in order, all as they are at the instant at which `visit` is
-    /// first called, with [`Visit::Pinned`]; writes go on meanwhile and are not seen. Ends early
-    /// when `visit` breaks.
+    /// Visits the rows of `ranges` in order, from a snapshot. The first call of `visit`, with [`Visit::Pinned`], marks
+    /// the snapshot's instant. Concurrent writes proceed and are not visible. Stops early if `visit` breaks.
     fn export(&self, ranges: &[KeyRange], visit: &mut dyn FnMut(Visit) -> ControlFlow<()>) -> Result<(), EngineError>;
 
-    /// Bytes of the rows in a range, roughly; 0 if the engine does not know.
+    /// Returns the approximate size of a range in bytes, or 0 if unknown.
     fn size(&self, range: &KeyRange) -> u64 {
         let _ = range;
         0
     }
 
-    /// Reads all that is on the disk once more, past whatever is held in memory, also what no other call would show
-    /// any more, and checks it as far as the engine itself can. `visit` is told of bytes as they are read, and breaks
-    /// it off. An engine that has nothing between itself and its disk leaves this as it is: [`Engine::export`] shows
-    /// what there is.
+    /// Reads and checks all data on disk, bypassing caches and including deleted rows. `visit` receives byte counts and
+    /// may stop the scan. An engine without caches keeps the default, because [`Engine::export`] then reads everything.
     fn verify(&self, visit: &mut dyn FnMut(usize) -> ControlFlow<()>) -> Result<(), EngineError> {
         let _ = visit;
         Ok(())
@@ -277,9 +272,8 @@ pub trait Engine: Send + Sync + 'static {
     /// not exist. The copy opens as an engine of its own.
     fn checkpoint(&self, to: &Path) -> Result<(), EngineError>;
 
-    /// How long the write of `batch` that follows takes, on an engine whose time is not the
-    /// machine's: a simulated slow disk. The log writer waits that long without blocking. A real
-    /// engine blocks instead, and leaves this as it is.
+    /// Returns the simulated duration of the upcoming write of `batch`. The log writer waits that long without
+    /// blocking. A real engine blocks in `write` instead, and keeps the default.
     fn simulated_delay(&self, batch: &Batch) -> Option<Duration> {
         let _ = batch;
         None
@@ -289,20 +283,20 @@ pub trait Engine: Send + Sync + 'static {
 /// A failed call to an [`Engine`].
 #[derive(Debug, thiserror::Error)]
 pub enum EngineError {
-    /// The disk refused, is full, or failed to sync.
+    /// The disk returned an error, is full, or failed to sync.
     #[error("{context}: {source}")]
     Io {
-        /// What was being done, to which file or table.
+        /// The operation, and its file or table.
         context: String,
-        /// What the operating system said.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// What was read is not what was written.
+    /// The data read differs from the data written.
     #[error("{place}: {detail}")]
     Corrupt {
         /// File or table.
         place: String,
-        /// What is wrong with it.
+        /// Description of the problem.
         detail: String,
     },
     /// The directory is in use, belongs to something else, or has a newer format.
@@ -310,13 +304,13 @@ pub enum EngineError {
     Foreign {
         /// The directory.
         place: String,
-        /// What is wrong with it.
+        /// Description of the problem.
         detail: String,
     },
 }
 
 impl EngineError {
-    /// An I/O error.
+    /// Creates an I/O error.
     pub fn io(context: impl Into<String>, source: io::Error) -> Self {
         Self::Io {
             context: context.into(),
@@ -324,7 +318,7 @@ impl EngineError {
         }
     }
 
-    /// Found corruption.
+    /// Creates a corruption error.
     pub fn corrupt(place: impl Into<String>, detail: impl Into<String>) -> Self {
         Self::Corrupt {
             place: place.into(),
@@ -332,7 +326,7 @@ impl EngineError {
         }
     }
 
-    /// A row that does not decode: corrupt, unless it is of a version that another release reads.
+    /// Converts a decoding error: `Foreign` if the row has another release's version, otherwise `Corrupt`.
     pub(crate) fn undecodable(place: impl Into<String>, error: &codec::Error) -> Self {
         let (place, detail) = (place.into(), error.to_string());
         match error {
@@ -343,7 +337,7 @@ impl EngineError {
         }
     }
 
-    /// As a reason to stop the node.
+    /// Converts the error to a reason to stop the node.
     pub fn to_fatal(&self) -> Fatal {
         let kind = match self {
             Self::Io { .. } => FatalKind::Disk,

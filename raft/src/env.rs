@@ -1,8 +1,7 @@
 //! The environment a node runs in: clock, outgoing and incoming connections.
 //!
-//! Production implements these over the operating system and TLS; a simulation implements them
-//! over its own network and clock. Nothing in this crate opens a socket or asks for the time in
-//! any other way.
+//! Production implements these traits with the operating system and TLS. The simulation uses its own network and clock.
+//! This crate opens sockets and reads the time only through them.
 
 use std::fmt;
 use std::io;
@@ -16,13 +15,13 @@ use statemachine::cluster::MemberKey;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 
-/// The two times a node knows.
+/// A node's monotonic and wall clocks.
 pub trait Clock: Send + Sync + 'static {
-    /// Time since some fixed instant before this process started. Never goes back, is not moved
-    /// by anybody setting the wall clock.
+    /// Returns the time since a fixed instant before this process started. Never decreases, and ignores wall clock
+    /// changes.
     fn monotonic(&self) -> Duration;
 
-    /// Milliseconds since 1970-01-01 UTC as the machine believes them. May jump either way.
+    /// Returns the machine's time in milliseconds since 1970-01-01 UTC. May jump in either direction.
     fn wall_ms(&self) -> u64;
 }
 
@@ -34,31 +33,31 @@ impl<T: AsyncRead + AsyncWrite + Unpin + Send + ?Sized> ByteStream for T {}
 /// Any [`ByteStream`], boxed.
 pub type BoxStream = Box<dyn ByteStream>;
 
-/// Who the other side of a connection proved to be.
+/// The authenticated identity of a connection's remote end.
 ///
-/// A certificate is looked at once, in the handshake, and a connection may outlive it: whoever goes by an identity asks
-/// [`has_expired`](Self::has_expired) and [`Standing::is_withdrawn`] each time.
+/// A certificate is verified only in the handshake, and a connection may outlive it. Callers must check
+/// [`has_expired`](Self::has_expired) and [`Standing::is_withdrawn`] on each use.
 #[derive(Clone, Debug)]
 pub struct PeerIdentity {
     /// The SPIFFE id from the certificate's subject alternative names, for example
     /// `spiffe://mesh-7/cluster/us-east/node/2`.
     pub uri: String,
-    /// The leaf certificate, DER. Empty where there is none (simulation).
+    /// The leaf certificate, DER. Empty in the simulation.
     pub certificate: Bytes,
-    /// Certificates that were shown with it, DER, on the way to the authority.
+    /// The intermediate certificates presented with it, DER.
     pub intermediates: Vec<Bytes>,
     /// The certificate's issue time, in seconds since 1970. `None` if there is no certificate (simulation).
     pub issued_s: Option<u64>,
-    /// When the certificate ends: seconds since 1970 by the wall clock. `None` where there is none (simulation).
+    /// The certificate's expiry, in seconds since 1970. `None` if there is no certificate (simulation).
     pub not_after_s: Option<u64>,
-    /// The certificate's key, and from when on it is valid. `None` where there is none (simulation).
+    /// The certificate's key and the start of its validity. `None` if there is no certificate (simulation).
     pub key: Option<MemberKey>,
-    /// Whether the certificate's authority is still trusted here.
+    /// Signals if the certificate's authority is no longer trusted.
     pub standing: Standing,
 }
 
 impl PeerIdentity {
-    /// An identity that no certificate vouches for, as a simulated network gives it: it neither ends nor is withdrawn.
+    /// Creates an identity without a certificate, for simulated networks. It never expires and cannot be withdrawn.
     pub fn stated(uri: impl Into<String>) -> Self {
         Self {
             uri: uri.into(),
@@ -71,29 +70,30 @@ impl PeerIdentity {
         }
     }
 
-    /// Whether the certificate has run out at a time in seconds since 1970. Its last second still counts.
+    /// Returns true if the certificate has expired at `now_s`, in seconds since 1970. It is valid through its last
+    /// second.
     pub fn has_expired(&self, now_s: u64) -> bool {
         self.not_after_s.is_some_and(|end| end < now_s)
     }
 }
 
-/// Whether what somebody proved in a handshake still counts. The default is a standing that nobody can withdraw.
+/// Revocation state of an authenticated identity. The default cannot be withdrawn.
 #[derive(Clone, Debug, Default)]
 pub struct Standing(Option<watch::Receiver<bool>>);
 
 impl Standing {
-    /// A standing that can be withdrawn, and what withdraws it.
+    /// Returns a revocable standing, and the handle that withdraws it.
     pub fn revocable() -> (Withdraw, Self) {
         let (sender, receiver) = watch::channel(false);
         (Withdraw(sender), Self(Some(receiver)))
     }
 
-    /// Whether it was withdrawn.
+    /// Returns true if the standing was withdrawn.
     pub fn is_withdrawn(&self) -> bool {
         self.0.as_ref().is_some_and(|withdrawn| *withdrawn.borrow())
     }
 
-    /// Resolves when it is withdrawn; never, where nobody can.
+    /// Resolves when the standing is withdrawn. Never resolves if it is not revocable.
     pub async fn withdrawn(&self) {
         if let Some(mut withdrawn) = self.0.clone()
             && withdrawn.wait_for(|withdrawn| *withdrawn).await.is_ok()
@@ -109,12 +109,12 @@ impl Standing {
 pub struct Withdraw(watch::Sender<bool>);
 
 impl Withdraw {
-    /// From now on the standing does not count any more.
+    /// Withdraws the standing.
     pub fn withdraw(&self) {
         self.0.send_replace(true);
     }
 
-    /// Whether nobody holds the standing any more: its connection has ended.
+    /// Returns true if the standing was dropped, because its connection has closed.
     pub fn is_over(&self) -> bool {
         self.0.is_closed()
     }
@@ -151,20 +151,20 @@ impl fmt::Display for Transport {
     }
 }
 
-/// What is known of a connection once it is up.
+/// Properties of an established connection.
 #[derive(Clone, Debug)]
 pub struct ConnInfo {
     /// Address of the other side.
     pub peer: SocketAddr,
-    /// Who the other side proved to be. `None` when it showed no certificate.
+    /// The remote end's identity. `None` if it presented no certificate.
     pub identity: Option<PeerIdentity>,
-    /// What was negotiated; `None` where the first request decides (no ALPN offered).
+    /// The negotiated protocol. `None` if no ALPN was offered, so that the first request decides.
     pub transport: Option<Transport>,
-    /// Whether the bytes are encrypted.
+    /// True if the connection is encrypted.
     pub tls: bool,
 }
 
-/// What a dialled connection is for. Production picks certificates, ALPN and port by it.
+/// The purpose of an outgoing connection. Production selects certificates, ALPN and port by it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 pub enum Purpose {
     /// The node-to-node protocol of this crate.
@@ -175,36 +175,35 @@ pub enum Purpose {
     Link,
 }
 
-/// Where to connect to.
+/// The destination of an outgoing connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Target {
-    /// The node expected there: the dialler must refuse any other identity. `None` when unknown
-    /// (first contact through a bare address).
+    /// The expected node. The dialler must reject any other identity. `None` if unknown (first contact through a bare
+    /// address).
     pub node: Option<NodeId>,
     /// `host:port`.
     pub address: String,
-    /// What the connection is for.
+    /// The purpose of the connection.
     pub purpose: Purpose,
 }
 
 /// Opens connections.
 pub trait Dial: Send + Sync + 'static {
-    /// Connects, and completes the handshake where there is one. The caller puts a deadline on
-    /// it; dropping the future gives the attempt up.
+    /// Connects and completes the handshake, if any. The caller sets the deadline. Dropping the future cancels the
+    /// attempt.
     fn dial<'a>(&'a self, to: &'a Target) -> BoxFuture<'a, io::Result<(BoxStream, ConnInfo)>>;
 }
 
 /// Accepts connections.
 pub trait Listen: Send + 'static {
-    /// The next connection whose handshake is complete. An error is about one connection or a
-    /// passing lack of resources: the caller logs it, waits a moment and accepts again.
-    /// Dropping the future loses no connection that was not yet returned.
+    /// Returns the next connection whose handshake is complete. Errors concern one connection or a temporary lack of
+    /// resources: the caller logs them, pauses and accepts again. Cancel-safe: dropping the future loses no connection.
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(BoxStream, ConnInfo)>>;
 
-    /// Takes no new connections. Those whose handshake is under way are still returned; then `accept` fails, or waits for
-    /// ever.
+    /// Stops accepting connections. Those in a handshake are still returned. After that, `accept` fails or never
+    /// resolves.
     fn close(&mut self) {}
 
-    /// The address in use, with the port really bound.
+    /// Returns the bound address, with the actual port.
     fn local_addr(&self) -> io::Result<SocketAddr>;
 }

@@ -1,10 +1,10 @@
-//! What can go wrong with a request to the cluster, and what stops a node.
+//! Request errors, and fatal errors that stop a node.
 
 use std::fmt;
 
 use statemachine::{NodeId, Revision};
 
-/// Where the current leader is.
+/// The current leader's id and address.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Leader {
     /// Its node id.
@@ -13,60 +13,59 @@ pub struct Leader {
     pub api: String,
 }
 
-/// The rule that stands against a change of members or leadership.
+/// The reason for rejecting a membership or leadership change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 pub enum MembershipRefusal {
     /// The node is not a member.
     NotAMember,
-    /// The node was removed for good.
+    /// The node was permanently removed.
     NodeRemoved,
     /// A member has this id already, with other endpoints.
     MemberExists,
-    /// The node receives the log and does not vote.
+    /// The node is a learner.
     NotAVoter,
-    /// There is nobody else to lead.
+    /// No other voter could lead.
     NoOtherVoter,
-    /// Without it nobody would vote.
+    /// The change would leave no voter.
     LastVoter,
-    /// Too few of the voters that stay answer.
+    /// Too few of the remaining voters respond.
     QuorumAtRisk,
-    /// Another change of members is under way.
+    /// Another membership change is in progress.
     ChangeUnderWay,
-    /// Anything else; the reason says what.
+    /// Any other cause. The error's reason explains it.
     Other,
 }
 
 /// Why a request to the cluster failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Error {
-    /// Only the leader does this, and this node is not it. Nothing happened.
+    /// The request needs the leader, and this node is not the leader. Nothing was changed.
     #[error("this node is not the leader{}", match leader { Some(l) => format!("; node {} at {} is", l.node, l.api), None => String::new() })]
     NotLeader {
         /// The leader as far as this node knows.
         leader: Option<Leader>,
     },
-    /// The cluster cannot do this at the moment (no quorum, leadership changing, shutting down).
-    /// Trying again later is right.
+    /// The cluster is temporarily unavailable (no quorum, leader change, shutdown). Retry later.
     #[error("unavailable: {reason}")]
     Unavailable {
-        /// For people.
+        /// Human-readable cause.
         reason: String,
-        /// Whether the request may nevertheless have been, or may yet be, applied.
+        /// True if the request may have been applied, or may still be.
         maybe_applied: bool,
     },
     /// The deadline passed. A proposal may nevertheless have been, or may yet be, applied.
     #[error("the deadline passed before the cluster answered")]
     DeadlineExceeded {
-        /// Whether the request may nevertheless have been, or may yet be, applied.
+        /// True if the request may have been applied, or may still be.
         maybe_applied: bool,
     },
-    /// Too many requests wait already. Nothing happened.
+    /// Too many requests are queued. Nothing was changed.
     #[error("overloaded: {queued} requests are waiting already")]
     Overloaded {
-        /// How many.
+        /// Number of queued requests.
         queued: usize,
     },
-    /// The encoded entry is larger than the cluster takes. Nothing happened.
+    /// The encoded entry exceeds the size limit. Nothing was changed.
     #[error("an entry of {bytes} bytes is over the limit of {limit}")]
     TooLarge {
         /// Size of the encoded entry.
@@ -74,25 +73,25 @@ pub enum Error {
         /// The limit.
         limit: usize,
     },
-    /// A membership or leadership request that makes no sense as things are. Nothing happened.
+    /// A membership or leadership change is invalid in the current state. Nothing was changed.
     #[error("{reason}")]
     Membership {
-        /// Which rule stands against it.
+        /// The violated rule.
         refusal: MembershipRefusal,
-        /// For people: what is wrong and what would be right.
+        /// Human-readable cause and remedy.
         reason: String,
-        /// What was measured, with its unit.
+        /// The measured value, with its unit.
         measured: String,
-        /// What it has to be.
+        /// The required value.
         limit: String,
     },
-    /// History is no longer kept as far back as was asked for.
+    /// The requested history has been compacted.
     #[error("history is kept from revision {oldest} on")]
     Compacted {
-        /// The oldest revision that can be had.
+        /// The oldest available revision.
         oldest: Revision,
     },
-    /// A history row that ought to be there could not be read.
+    /// An expected history row could not be read.
     #[error("history could not be read: {0}")]
     History(String),
     /// This node has stopped itself.
@@ -101,7 +100,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// Whether the same request may succeed later without anybody changing anything.
+    /// Returns true if a retry may succeed without operator action.
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::NotLeader { .. }
@@ -116,7 +115,7 @@ impl Error {
         }
     }
 
-    /// Whether the proposal may have been, or may yet be, applied although this error was given.
+    /// Returns true if the proposal may have been applied, or may still be, despite this error.
     pub fn maybe_applied(&self) -> bool {
         match self {
             Self::Unavailable { maybe_applied, .. } | Self::DeadlineExceeded { maybe_applied } => *maybe_applied,
@@ -130,7 +129,7 @@ impl Error {
         }
     }
 
-    /// An [`Error::Membership`]. The last two say what was measured, and what it has to be.
+    /// Creates an [`Error::Membership`].
     pub(crate) fn membership(
         refusal: MembershipRefusal,
         reason: impl Into<String>,
@@ -144,8 +143,7 @@ impl Error {
         }
     }
 
-    /// An [`Error::Unavailable`] of a request that certainly was not applied.
-    /// It was not done, and may be tried again.
+    /// Creates an [`Error::Unavailable`] for a request that was definitely not applied, and is safe to retry.
     pub fn unavailable(reason: impl Into<String>) -> Self {
         Self::Unavailable {
             reason: reason.into(),
@@ -154,17 +152,16 @@ impl Error {
     }
 }
 
-/// Why a node stopped itself, by what its operator has to do.
+/// The cause of a fatal error, classified by the operator's remedy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 pub enum FatalKind {
-    /// What is on disk is not what was written there. Wipe the node and let it rebuild, after
-    /// looking at the hardware.
+    /// Data on disk is corrupt. Check the hardware, then wipe the node and let it rebuild.
     Corrupt,
-    /// The disk refused a write or a sync, or is full. What was promised as durable stays so;
-    /// nothing new can be promised.
+    /// A write or sync failed, or the disk is full. Acknowledged data remains durable, but no new write can be
+    /// acknowledged.
     Disk,
-    /// The data directory belongs to another mesh, cluster or node, or to a newer release; or it is an old copy of
-    /// this node's, and the others know better.
+    /// The data directory belongs to another mesh, cluster or node, or to a newer release. Or the other nodes have
+    /// identified it as a stale copy.
     Foreign,
     /// The cluster has removed this node.
     Removed,
@@ -184,18 +181,18 @@ impl fmt::Display for FatalKind {
     }
 }
 
-/// The reason for which a node has stopped itself.
+/// The reason why a node has stopped itself.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("stopped ({kind}): {detail}")]
 pub struct Fatal {
-    /// What has to be done about it.
+    /// The class of the error.
     pub kind: FatalKind,
-    /// What happened, naming table, log index or file.
+    /// Description, naming the table, log index or file.
     pub detail: String,
 }
 
 impl Fatal {
-    /// A reason to stop.
+    /// Creates a fatal error.
     pub fn new(kind: FatalKind, detail: impl Into<String>) -> Self {
         Self {
             kind,

@@ -1,4 +1,4 @@
-//! The one thing the rest of a node holds of consensus.
+//! The interface through which the rest of a node uses consensus.
 
 mod change;
 mod foresee;
@@ -23,7 +23,7 @@ use statemachine::{Entry, NodeId, Recorded, Request, Stamp, cluster};
 use tokio::sync::{broadcast, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::consensus::propose::Carried;
+use crate::consensus::propose::ForwardedProposal;
 use crate::error::{Error, Fatal, MembershipRefusal};
 use crate::log::writer::LogCounters;
 use crate::net::{Identity, RefusalCounters};
@@ -39,10 +39,10 @@ pub use crate::types::Endpoint;
 pub use membership::MemberChange;
 pub use seeder::{SeedError, Seeder};
 
-/// Between two attempts at something that fails while leadership changes.
+/// Retry interval during a leader change.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// How fresh a read has to be.
+/// The consistency level of a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 pub enum Consistency {
     /// Sees every write that was acknowledged anywhere before the read began.
@@ -51,8 +51,8 @@ pub enum Consistency {
     Local,
 }
 
-/// A running member of a cluster. Cloning shares it. When done with, [`Handle::shutdown`] it:
-/// dropping alone leaves the consensus core running.
+/// A running cluster member. Clones share it. Call [`Handle::shutdown`] to stop it: dropping leaves the consensus core
+/// running.
 #[derive(Clone)]
 pub struct Handle {
     pub(crate) node: Arc<Node>,
@@ -64,8 +64,8 @@ impl std::fmt::Debug for Handle {
     }
 }
 
-/// Starts a node. It takes part in its cluster as soon as it is a member of one: call
-/// [`Handle::initialize`] on one node of a new cluster.
+/// Starts a node. It participates once it is a member of a cluster. Call [`Handle::initialize`] on one node of a new
+/// cluster.
 ///
 /// The future is boxed so that all of Raft is compiled here: the body of a plain one is compiled in the caller's crate.
 ///
@@ -79,12 +79,12 @@ pub fn start(boot: Boot) -> BoxFuture<'static, Result<Handle, Fatal>> {
 }
 
 impl Handle {
-    /// This node.
+    /// Returns this node's id.
     pub fn node(&self) -> NodeId {
         self.node.own.node
     }
 
-    /// This node, its cluster and its mesh.
+    /// Returns the ids of this node, its cluster and its mesh.
     pub fn identity(&self) -> &Identity {
         &self.node.own
     }
@@ -99,54 +99,52 @@ impl Handle {
         Ok(())
     }
 
-    /// Commits a command. Leader only; the leader stamps the times. Returns when this node has
-    /// applied it, so that a read of [`Handle::view`] afterwards sees it.
+    /// Commits a command, stamped with the leader's clocks. Leader only. Returns once this node has applied it, so a
+    /// later [`Handle::view`] includes it.
     ///
-    /// If this cluster may not serve the mesh, the answer is `NotActive` and nothing is logged. If that right ends before
-    /// the commit, the error is [`Error::Unavailable`].
+    /// If this cluster may not serve the mesh, the result is `NotActive` and nothing is logged. If that right ends
+    /// before the commit, the error is [`Error::Unavailable`].
     ///
     /// # Errors
-    /// [`Error::NotLeader`], [`Error::Overloaded`] and [`Error::TooLarge`]: it was not, and will
-    /// not be, applied. Otherwise [`Error::maybe_applied`] says whether it may have been.
+    /// After [`Error::NotLeader`], [`Error::Overloaded`] and [`Error::TooLarge`], the command is never applied. For
+    /// other errors, check [`Error::maybe_applied`].
     pub async fn propose(&self, request: Request, deadline: Instant) -> Result<Committed, Error> {
         self.check_running()?;
         self.node.proposer.propose(request, deadline).await
     }
 
-    /// Commits a change of cluster state; its stamp is set by the leader. As [`Handle::propose`].
+    /// Commits a change of cluster state, like [`Handle::propose`]. The leader sets its stamp.
     pub async fn propose_cluster(&self, command: cluster::Command, deadline: Instant) -> Result<Committed, Error> {
         self.check_running()?;
         self.node.proposer.propose_cluster(command, deadline).await
     }
 
-    /// As [`Handle::propose`], but on a follower the request is carried to the leader, one hop.
-    /// For a node's own loops: clients are sent to the leader instead. Returns when this node has
-    /// applied it.
-    pub async fn propose_anywhere(&self, request: Request, deadline: Instant) -> Result<Carried, Error> {
+    /// Like [`Handle::propose`], but a follower forwards the request to the leader (one hop). Meant for a node's own
+    /// loops: clients are sent to the leader instead. Returns once this node has applied it.
+    pub async fn propose_anywhere(&self, request: Request, deadline: Instant) -> Result<ForwardedProposal, Error> {
         self.check_running()?;
         let entry = Entry::Command(Box::new(request.stamp(Stamp::default())));
         self.carry(entry, deadline).await
     }
 
-    /// As [`Handle::propose_anywhere`], for a change of cluster state.
+    /// Like [`Handle::propose_anywhere`], for a change of cluster state.
     pub async fn propose_cluster_anywhere(
         &self,
         command: cluster::Command,
         deadline: Instant,
-    ) -> Result<Carried, Error> {
+    ) -> Result<ForwardedProposal, Error> {
         self.check_running()?;
         self.carry(Entry::Cluster(command), deadline).await
     }
 
-    async fn carry(&self, entry: Entry, deadline: Instant) -> Result<Carried, Error> {
+    async fn carry(&self, entry: Entry, deadline: Instant) -> Result<ForwardedProposal, Error> {
         let carried = self.node.proposer.carry(&self.node.pool, entry, deadline).await?;
         self.applied(carried.log_index, deadline, true).await?;
         Ok(carried)
     }
 
-    /// The state, as fresh as asked for, on leader and follower alike. While leadership changes
-    /// a linearizable read is tried again until the deadline, but for no longer than an election
-    /// takes.
+    /// Returns the state at the requested consistency, on leader and follower alike. During a leader change, a
+    /// linearizable read is retried until the deadline, but for at most one election.
     ///
     /// # Errors
     /// [`Error::Unavailable`] and [`Error::DeadlineExceeded`]: no majority, or this node is too
@@ -176,7 +174,7 @@ impl Handle {
                 Err(error @ (Error::Unavailable { .. } | Error::NotLeader { .. })) => {
                     if Instant::now() + RETRY_PAUSE >= give_up {
                         return Err(match error {
-                            // The leader moved while it was asked. Readers need not care.
+                            // The leader changed during the request. Readers do not need a redirect.
                             Error::NotLeader { .. } => Error::unavailable("no leader is known"),
                             other => other,
                         });
@@ -189,13 +187,13 @@ impl Handle {
         }
     }
 
-    /// The state as of a moment after the call at which this node led: a majority confirmed it in a round that began
-    /// after it, shared by all who wait. Also where reads are answered by the leader's lease, which a clock that stood still
-    /// takes for fresh.
+    /// Confirms this node's leadership with a quorum round that starts after the call, and returns the state.
+    /// Concurrent callers share the round. It runs even in lease mode, because a paused clock makes an expired lease
+    /// look valid.
     ///
     /// # Errors
-    /// [`Error::NotLeader`]: it does not lead. [`Error::Unavailable`] and [`Error::DeadlineExceeded`]: no majority
-    /// confirmed it.
+    /// [`Error::NotLeader`] if this node is not the leader. [`Error::Unavailable`] or [`Error::DeadlineExceeded`] if no
+    /// majority confirmed it.
     pub async fn confirm_leadership(&self, deadline: Instant) -> Result<View, Error> {
         self.check_running()?;
         let index = self.node.reads.index_confirmed(deadline).await?;
@@ -222,39 +220,36 @@ impl Handle {
         }
     }
 
-    /// What this node has applied.
+    /// Returns the state that this node has applied.
     pub fn view(&self) -> View {
         self.node.publisher.view()
     }
 
-    /// Mesh time now, in ms, as a proposal would be stamped.
+    /// Returns the current mesh time in ms, as a proposal would be stamped.
     ///
     /// # Errors
-    /// This node does not lead.
+    /// This node is not the leader.
     pub fn mesh_time_ms(&self) -> Result<u64, Error> {
         Ok(self.node.proposer.stamp()?.mesh_time_ms)
     }
 
-    /// Log index of the last entry that [`Handle::view`] contains, for those who wait for a
-    /// change of it.
+    /// Watches the log index of the last entry in [`Handle::view`].
     pub fn watch_applied(&self) -> watch::Receiver<Option<u64>> {
         self.node.publisher.applied()
     }
 
-    /// Applied units from now on, in order, each once. A receiver that falls behind the bound of
-    /// the broadcast is told so, and a snapshot that is installed on this node skips units: who
-    /// follows the history reads what is missing between two revisions from a [`View`].
+    /// Subscribes to applied units, in order and without duplicates. A receiver that overflows the broadcast buffer
+    /// gets a lag error. Installing a snapshot skips units. Subscribers read missed revisions from a [`View`].
     pub fn units(&self) -> broadcast::Receiver<Arc<Recorded>> {
         self.node.publisher.units()
     }
 
-    /// What this node knows of consensus now.
+    /// Returns this node's current consensus status.
     pub fn status(&self) -> Status {
         self.node.watched.status()
     }
 
-    /// The same, for those who wait for a change: at most half a second old, and a moment behind
-    /// [`Handle::status`].
+    /// Watches the consensus status. It is at most half a second old, and slightly behind [`Handle::status`].
     pub fn watch_status(&self) -> watch::Receiver<Status> {
         self.node.status.clone()
     }
@@ -269,23 +264,22 @@ impl Handle {
         Backup::begin(shared, cluster, self.node.proposer.clock.wall_ms()).await
     }
 
-    /// Has connections to other nodes made anew, with the certificate that is in use now.
+    /// Closes the connections to other nodes, so that they reconnect with the current certificate.
     pub fn reconnect(&self) {
         self.node.pool.close();
     }
 
-    /// What the log writer did so far.
+    /// Returns the log writer's counters.
     pub fn log_counters(&self) -> &LogCounters {
         &self.node.log_counters
     }
 
-    /// Node connections refused so far, by code.
+    /// Returns the counts of refused node connections, by code.
     pub fn refusals(&self) -> &RefusalCounters {
         &self.node.refusals
     }
 
-    /// Starts a new cluster with these voters, this node among them. Once in a cluster's life, on
-    /// one node.
+    /// Forms a new cluster with these voters, which must include this node. Call it once per cluster, on one node.
     ///
     /// # Errors
     /// [`Error::Membership`]: there is a cluster already, or this node is not one of its members.
@@ -293,12 +287,12 @@ impl Handle {
         self.check_running()?;
         let members: BTreeMap<u64, Endpoint> = members.into_iter().map(|(n, e)| (n.0, e)).collect();
         if !self.status().initialized {
-            // Whoever forms a cluster has nothing to have known before.
-            self.node.recovery.life().founds();
+            // The founding node has nothing to recover.
+            self.node.recovery.life().mark_founder();
             self.node.recovery.finish().await.map_err(|e| self.stopped(e))?;
         }
-        // openraft campaigns at once, and gets its time to win.
-        self.node.campaign.heard.note_vote();
+        // openraft campaigns immediately. Give it time to win.
+        self.node.campaign.leader_contact.note_vote();
         match timeout_at(deadline, self.node.raft.initialize(members)).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(RaftError::APIError(InitializeError::NotAllowed(_)))) => Err(Error::membership(
@@ -326,8 +320,8 @@ impl Handle {
         }
     }
 
-    /// Waits until this node has applied everything its log held when it was started, so that
-    /// local reads do not go back in time over a restart. Needs a leader.
+    /// Waits until this node has applied everything its log held at start, so that local reads do not regress across a
+    /// restart. Needs a leader.
     pub async fn recovered(&self, deadline: Instant) -> Result<(), Error> {
         self.check_running()?;
         let patience = deadline.saturating_duration_since(Instant::now());
@@ -345,11 +339,10 @@ impl Handle {
         self.node.fatal.wait()
     }
 
-    /// Stops taking part, flushes the state store, and returns when nothing of this node runs
-    /// any more.
+    /// Stops the node, flushes the state store, and waits for all its tasks to end.
     ///
     /// # Errors
-    /// The flush failed, or not all of it was done in time. Nothing acknowledged is lost by that.
+    /// The flush failed, or the shutdown timed out. No acknowledged write is lost in either case.
     pub async fn shutdown(&self, within: Duration) -> Result<(), Error> {
         self.node.shutdown(within).await
     }

@@ -1,16 +1,18 @@
-//! Consensus of one cluster: its log, its replicated state, its snapshots, and how its nodes talk.
+//! Consensus of one cluster: log, replicated state, snapshots and node-to-node transport.
 //!
-//! Owns: the Raft log with group commit ([`log`]), the state on disk with its history and
-//! snapshots ([`state`]), the node-to-node protocol ([`net`]), linearizable reads on every node
-//! ([`reads`]), the leader's mesh clock and [`MeshLease`], seeding ([`Seeder`]),
-//! and the broadcast of what was applied. All of it stands
-//! on two seams: [`engine`] for disks and [`env`] for clocks and connections, so that it runs
-//! unchanged in a simulation.
+//! This crate owns:
 //!
-//! Does not own: what an entry means (`statemachine` decides that, as a pure function), who may
-//! propose what (`api/server`), what a leader does with its time (`controllers`), certificates
-//! and sockets (`node`). The consensus library is an implementation detail: none of its types is
-//! visible outside. A node holds a [`Handle`] and nothing else.
+//! - the Raft log with group commit ([`log`])
+//! - the state on disk with its history and snapshots ([`state`]), and the broadcast of applied units
+//! - the node-to-node protocol ([`net`])
+//! - linearizable reads on every node ([`reads`])
+//! - the leader's mesh clock, [`MeshLease`] and seeding ([`Seeder`])
+//!
+//! Disks are behind [`engine`], and clocks and connections behind [`env`], so the crate runs unchanged in a simulation.
+//!
+//! Other crates own the meaning of entries (`statemachine`, a pure function), authorization (`api/server`), the
+//! leader's background work (`controllers`), and certificates and sockets (`node`). The consensus library is an
+//! implementation detail, and none of its types is exported. A node holds only a [`Handle`].
 //!
 //! # Layers
 //!
@@ -57,7 +59,7 @@ pub use state::{backup, health, rebuild, view};
 pub use consensus::checkup::Checkup;
 pub use consensus::config::Config;
 pub use consensus::mesh_lease::{MeshLease, Serving};
-pub use consensus::propose::{Carried, Committed};
+pub use consensus::propose::{ForwardedProposal, Committed};
 pub use consensus::reads::ReadMode;
 pub use error::{Error, Fatal, FatalKind, Leader, MembershipRefusal};
 pub use handle::{Consistency, Handle, MemberChange, SeedError, Seeder, start};

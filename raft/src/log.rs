@@ -1,10 +1,9 @@
 //! The Raft log on an [`Engine`](crate::engine::Engine): one writer, group commit, a tail in
 //! memory.
 //!
-//! Appends, truncations, purges, votes and the committed mark go through one bounded queue in the
-//! order openraft issued them. [`writer::LogWriter`] drains whatever waits, writes it as one
-//! batch, syncs once, and answers all. What was appended can be read at once, from [`tail`], and
-//! stays there at least until it is durable.
+//! Appends, truncations, purges, votes and the committed mark pass through one bounded queue, in the order openraft
+//! issued them. [`writer::LogWriter`] drains the queue, writes one batch, syncs once, and notifies all callers.
+//! Appended entries are immediately readable from [`tail`], and stay there at least until they are durable.
 
 pub(crate) mod length;
 pub(crate) mod offline;
@@ -17,9 +16,9 @@ pub(crate) mod writer;
 /// Limits of the log store.
 #[derive(Clone, Debug)]
 pub struct Limits {
-    /// Operations that may wait for the writer; more make openraft wait.
+    /// Capacity of the writer's queue. If it is full, openraft waits.
     pub queue: usize,
-    /// Bytes of rows in one batch. A batch takes the next operation only below it.
+    /// Batch size in bytes at which no further operation is added.
     pub batch_bytes: usize,
     /// Bytes of durable entries kept in memory for replication and apply.
     pub tail_bytes: usize,

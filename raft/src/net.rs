@@ -1,14 +1,12 @@
-//! How nodes of a cluster talk: a framed protocol of this crate's own over the byte streams of
-//! [`env`](crate::env).
+//! The node-to-node protocol: custom frames over the byte streams of [`env`](crate::env).
 //!
-//! A node keeps three connections to each other, so that none waits behind another: one for the
-//! append stream, one for heartbeats, votes and read indexes, one for snapshots. A connection
-//! begins with a hello, in which the two sides name mesh, cluster and nodes; who dialled must be
-//! a node of this very cluster by its certificate, and the one it claims to be, and not removed.
-//! Both sides tell the life of their data directory, and an old copy is spoken to by nobody.
+//! A node keeps three connections to each other node, to avoid head-of-line blocking. One carries appends, one carries
+//! heartbeats, votes and read indexes, and one carries snapshots. A connection starts with a hello that names the mesh,
+//! the cluster and both nodes. The dialler's certificate must match the node that it claims to be, in this cluster, and
+//! that node must not be removed. Both sides report the life of their data directory, and reject a stale copy.
 //!
-//! A sender that this node does not know to be a member may ask to be taken in, and nothing else,
-//! until it has shown that it is one: this node's own membership may be behind ([`vouch`]).
+//! A sender that this node does not know as a member may only request to join, until it proves its membership
+//! ([`vouch`]). The proof exists because this node's own membership may be outdated.
 //!
 //! This module has the protocol and the dialling side. [`server`](crate::server) is the accepting side.
 
@@ -44,30 +42,30 @@ pub use message::JoinRefusal;
 /// Limits and deadlines of the transport.
 #[derive(Clone, Debug)]
 pub struct Limits {
-    /// Bytes of one frame.
+    /// Maximum bytes of one frame.
     pub frame_bytes: usize,
-    /// Frames that wait to be sent on one connection.
+    /// Maximum number of frames queued for sending on one connection.
     pub outgoing_frames: usize,
-    /// Append requests on their way to one follower.
+    /// Maximum number of append requests in flight to one follower.
     pub appends_in_flight: usize,
-    /// Requests of one connection being worked on, appends aside.
+    /// Maximum number of concurrent requests per connection, excluding appends.
     pub requests_in_flight: usize,
-    /// Accepted connections.
+    /// Maximum number of accepted connections.
     pub connections: usize,
-    /// From dialling to the answer to the hello.
+    /// Timeout from dialling until the response to the hello.
     pub connect_timeout: Duration,
-    /// For an answer to a vote, a read index or an append.
+    /// Timeout of a vote, read index or append request.
     pub request_timeout: Duration,
-    /// Bytes of a snapshot that are sent to one node in a second, so that clients notice little of it: reading, sending
-    /// and taking in a snapshot compete with them for processors and disks.
+    /// Rate limit of a snapshot transfer to one node, in bytes per second. Transfers compete with clients for CPU and
+    /// disk.
     pub snapshot_bytes_per_s: u64,
-    /// For an answer to one chunk of a snapshot.
+    /// Timeout for acknowledging one snapshot chunk.
     pub chunk_timeout: Duration,
-    /// For checking and installing a snapshot once all of it has arrived.
+    /// Timeout for verifying and installing a fully received snapshot.
     pub install_timeout: Duration,
-    /// For bytes to be taken by the other side.
+    /// Timeout for writing to a connection.
     pub write_timeout: Duration,
-    /// After which a silent connection is closed.
+    /// Idle time after which a connection is closed.
     pub idle_timeout: Duration,
 }
 
@@ -93,22 +91,22 @@ impl Default for Limits {
 /// Why a request to another node failed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum NetError {
-    /// There is no connection, and none could be made.
+    /// No connection could be established.
     #[error("unreachable: {0}")]
     Unreachable(String),
-    /// No answer in time.
+    /// The request timed out.
     #[error("no answer in time")]
     Timeout,
-    /// The connection broke while the request was on its way.
+    /// The connection broke while the request was in flight.
     #[error("connection lost: {0}")]
     Lost(String),
     /// The other side refused the connection.
     #[error("refused ({code}): {detail}")]
     Refused { code: RefusalCode, detail: String },
-    /// The other side sent what makes no sense.
+    /// The other side violated the protocol.
     #[error("protocol error: {0}")]
     Protocol(String),
-    /// The other side could not do it.
-    #[error("the other node: {0}")]
+    /// The other side returned an error.
+    #[error("the other node returned an error: {0}")]
     Remote(String),
 }

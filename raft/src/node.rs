@@ -1,4 +1,4 @@
-//! A node of a cluster: opens its stores, starts what has to run, and stops it again.
+//! A cluster node: opens its stores, and starts and stops its tasks.
 
 pub(crate) mod boot;
 pub(crate) mod open;
@@ -34,7 +34,7 @@ use crate::state::machine::StateMachine;
 use crate::state::publish::Publisher;
 use crate::status::{Status, watchdog};
 
-/// What the handles of a node share.
+/// The state shared by a node's handles.
 pub(crate) struct Node {
     pub own: Identity,
     pub config: Config,
@@ -49,7 +49,7 @@ pub(crate) struct Node {
     pub recovery: Arc<Recovery>,
     pub pins: Pins,
     pub refusals: Arc<RefusalCounters>,
-    pub watched: Arc<watchdog::Watched>,
+    pub watched: Arc<watchdog::StatusMonitor>,
     pub soundness: Soundness,
     pub examiner: Arc<Examiner>,
     pub timing: Arc<Timing>,
@@ -63,7 +63,7 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    /// Stops everything, in an order in which nothing acknowledged is lost.
+    /// Stops all tasks, in an order that loses no acknowledged write.
     pub(crate) async fn shutdown(&self, within: Duration) -> Result<(), Error> {
         let deadline = Instant::now() + within;
         if self.stopped.swap(true, Ordering::Relaxed) {
@@ -79,8 +79,8 @@ impl Node {
         let flushed = timeout_at(deadline, self.machine.shared.flush()).await.map_err(late);
         let writer = self.writer_done.lock().take();
         let ended = match writer {
-            // Ends when openraft has dropped the log store. Waited for whatever became of the flush: nobody may be at
-            // work on a store when the process ends.
+            // The writer ends once openraft has dropped the log store. Wait for it even if the flush failed: no thread
+            // may use a store when the process exits.
             Some(writer) => timeout_at(deadline, writer).await.map(drop).map_err(late),
             None => Ok(()),
         };

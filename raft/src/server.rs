@@ -18,7 +18,7 @@ use std::time::Duration;
 use openraft::async_runtime::watch::WatchReceiver;
 use statemachine::NodeId;
 
-use crate::consensus::campaign::Heard;
+use crate::consensus::campaign::LeaderContact;
 use crate::consensus::checkup::Examiner;
 use crate::consensus::propose::Proposer;
 use crate::consensus::raft::Raft;
@@ -27,7 +27,7 @@ use crate::consensus::recovery::Recovery;
 use crate::consensus::timing::Timing;
 use crate::env::{Clock, ConnInfo};
 use crate::net::Limits;
-use crate::net::identity::{Identity, Refusal, RefusalCode, RefusalCounters, still_good};
+use crate::net::identity::{Identity, Refusal, RefusalCode, RefusalCounters, check_not_expired};
 use crate::net::life::Lives;
 use crate::net::pins::Pins;
 use crate::state::health::Soundness;
@@ -52,7 +52,7 @@ pub(crate) struct Server {
     pub recovery: Arc<Recovery>,
     pub soundness: Soundness,
     pub examiner: Arc<Examiner>,
-    pub heard: Arc<Heard>,
+    pub leader_contact: Arc<LeaderContact>,
     pub timing: Arc<Timing>,
     pub limits: Limits,
     pub refusals: Arc<RefusalCounters>,
@@ -77,8 +77,8 @@ impl Server {
         metrics.borrow_watched().membership_config.nodes().next().is_some()
     }
 
-    fn still_good(&self, info: &ConnInfo) -> Result<(), Refusal> {
-        still_good(info.identity.as_ref(), self.clock.wall_ms() / 1000)
+    fn check_not_expired(&self, info: &ConnInfo) -> Result<(), Refusal> {
+        check_not_expired(info.identity.as_ref(), self.clock.wall_ms() / 1000)
     }
 
     fn not_removed(&self, node: NodeId) -> Result<(), Refusal> {

@@ -1,11 +1,10 @@
 //! The replicated state on an [`Engine`](crate::engine::Engine): in memory for reading, as rows
 //! on disk, with its history.
 //!
-//! Apply writes one batch per run of entries, without a log of its own: what a crash takes is
-//! applied again from the Raft log, which is never purged beyond what was flushed here. All rows
-//! carry a generation number in front of their key; one row says which generation is current,
-//! where in the log it stands, and the head of the state. A snapshot is installed by writing a
-//! new generation beside the current one and then that one row. A seed is installed likewise.
+//! Apply writes one batch per run of entries, without a write-ahead log. Writes lost in a crash are applied again from
+//! the Raft log, which is never purged beyond the last flush. Every key starts with a generation number. One row holds
+//! the current generation, its log position and the head of the state. Installing a snapshot or a seed writes a new
+//! generation beside the current one, and then updates that row.
 
 pub(crate) mod annex;
 pub(crate) mod apply;
@@ -40,7 +39,7 @@ pub struct Limits {
     pub flush_bytes: usize,
     /// Time after which applied rows are flushed to disk, if more arrive.
     pub flush_interval: Duration,
-    /// Units held for receivers of the broadcast that are behind.
+    /// Number of units buffered for lagging broadcast receivers.
     pub broadcast: usize,
     /// Bytes of rows in one chunk of a snapshot.
     pub chunk_bytes: usize,

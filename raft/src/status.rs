@@ -1,4 +1,4 @@
-//! What a node knows of its cluster's consensus at the moment.
+//! A node's current view of consensus.
 
 pub(crate) mod serving;
 mod stall;
@@ -13,7 +13,7 @@ use statemachine::NodeId;
 use crate::error::{Fatal, Leader};
 use crate::state::rebuild::Rebuild;
 
-/// What a node is to its cluster.
+/// A node's Raft role.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 pub enum Role {
     /// Receives the log, does not vote.
@@ -22,14 +22,14 @@ pub enum Role {
     Follower,
     /// Asks for votes.
     Candidate,
-    /// Leads.
+    /// Leads the cluster.
     Leader,
     /// Stopped, or stopping.
     Stopped,
 }
 
 impl Role {
-    /// The word shown to people.
+    /// Returns the display name.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Learner => "learner",
@@ -41,7 +41,7 @@ impl Role {
     }
 }
 
-/// One member of the cluster, as the answering node sees it.
+/// One cluster member, as seen by the reporting node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Member {
     /// Its node id.
@@ -50,43 +50,43 @@ pub struct Member {
     pub raft: String,
     /// Its API endpoint, `host:port`.
     pub api: String,
-    /// Whether it votes.
+    /// True if it is a voter.
     pub voter: bool,
     /// The last log index known to be durable there. Only the leader knows those of others.
     pub matched_index: Option<u64>,
-    /// Entries it is behind the leader's log. Only the leader knows; `None` before first contact.
+    /// Its lag behind the leader's log, in entries. Only the leader knows it. `None` before first contact.
     pub lag_entries: Option<u64>,
-    /// Progress of its rebuilding, until which it has no vote. `None` if it is not being rebuilt. Only the leader knows
-    /// the bytes.
+    /// Progress of its rebuild, during which it cannot vote. `None` if it is not being rebuilt. Only the leader knows
+    /// the byte counts.
     pub rebuild: Option<Rebuild>,
-    /// Time since it last answered the leader, as the leader knows; zero for the leader itself. If there is no leader,
-    /// time since it last answered this node.
+    /// Time since its last response to the leader; zero for the leader itself. If there is no leader, time since its
+    /// last response to this node.
     pub last_contact: Option<Duration>,
     /// Median round trip from this node, over the last seconds.
     pub round_trip: Option<Duration>,
 }
 
-/// Whether enough voters answer.
+/// Quorum health.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Quorum {
-    /// How many vote.
+    /// Number of voters.
     pub voters: usize,
-    /// How many have to agree.
+    /// Number of voters in a majority.
     pub needed: usize,
-    /// How many answered the leader within the election timeout, itself included. On a follower:
-    /// zero, as it cannot know. If there is no leader: how many answer this node, itself included.
+    /// Number of voters that responded to the leader within the election timeout, including the leader. Zero on a
+    /// follower, which cannot know it. If there is no leader, the number that respond to this node, including itself.
     pub reachable: usize,
-    /// Whether the answering node believes that the cluster can commit: on the leader, that
-    /// enough are reachable; on others, that there is a leader which they have heard from lately and which serves.
+    /// True if the reporting node believes that the cluster can commit. The leader needs enough reachable voters. Other
+    /// nodes need recent contact with a leader that serves reads.
     pub ok: bool,
 }
 
-/// A change of the voters that is not through. Until it is, a majority of both sets is needed for everything.
+/// A voter change in progress. Until it ends, every commit and election needs a majority of both sets.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct VoterChange {
-    /// Who voted before.
+    /// The old voters.
     pub from: BTreeSet<u64>,
-    /// Who will vote.
+    /// The new voters.
     pub to: BTreeSet<u64>,
 }
 
@@ -95,7 +95,7 @@ pub struct VoterChange {
 pub struct Status {
     /// This node.
     pub node: NodeId,
-    /// What it is at the moment.
+    /// Its current role.
     pub role: Role,
     /// Current term.
     pub term: u64,
@@ -113,24 +113,24 @@ pub struct Status {
     pub purged_index: Option<u64>,
     /// Members by id.
     pub members: Vec<Member>,
-    /// Whether enough voters answer.
+    /// Quorum health.
     pub quorum: Quorum,
     /// The round trip to the nearest majority of the voters; consensus allows for it in its time-outs. `None` before it was
     /// measured.
     pub round_trip: Option<Duration>,
-    /// A change of the voters that is under way, if any.
+    /// The voter change in progress, if any.
     pub change: Option<VoterChange>,
-    /// Whether the cluster has been initialised, as far as this node knows.
+    /// True if this node knows that the cluster has been initialized.
     pub initialized: bool,
-    /// Whether this node's log is new and does not hold yet what was acknowledged before it: until
-    /// it does, the node neither votes nor campaigns, and its cluster lacks a vote.
+    /// True if this node's log is new and still lacks previously acknowledged entries. The node then neither votes nor
+    /// campaigns, so its cluster lacks a vote.
     pub recovering: bool,
-    /// Bytes of a snapshot that have arrived here, while the leader rebuilds this node.
+    /// Snapshot bytes received so far, while the leader rebuilds this node.
     pub arriving_bytes: Option<u64>,
-    /// Whether the cluster knows, and this node knows that it does, of the process that runs now: until then an old copy
-    /// of the data directory could still be taken for it.
+    /// True once this node has applied the cluster's record of the running process. Until then, a stale copy of the
+    /// data directory could be mistaken for it.
     pub introduced: bool,
-    /// Why nothing can be committed, and what to do; `None` as long as `quorum.ok`, and before there is a cluster.
+    /// The cause and remedy if nothing can be committed. `None` if `quorum.ok` is set or no cluster exists yet.
     pub trouble: Option<Trouble>,
     /// Set on a leader that cannot commit despite `quorum.ok`, because a voter that it needs is still catching up.
     pub stall: Option<Trouble>,
@@ -139,13 +139,13 @@ pub struct Status {
 }
 
 impl Status {
-    /// Whether there is a leader, and this node has a state to show, a vote to give, and is known for what it is: whoever
-    /// waits for all nodes to be ready may lose any one of them.
+    /// Returns true if there is a leader, and this node has a state, can vote and is introduced. Once all nodes are
+    /// ready, the cluster tolerates the loss of any one.
     pub fn is_ready(&self) -> bool {
         self.unready().is_none()
     }
 
-    /// Why this node is not [ready](Status::is_ready), if so. Names no addresses.
+    /// Returns the reason if this node is not [ready](Status::is_ready). The text contains no addresses.
     pub fn unready(&self) -> Option<String> {
         let node = self.node;
         if self.fatal.is_some() {
@@ -163,7 +163,7 @@ impl Status {
         (!self.introduced).then(|| format!("the cluster does not know yet that node {node} was started"))
     }
 
-    /// Whether this node leads.
+    /// Returns true if this node is the leader.
     pub fn is_leader(&self) -> bool {
         self.role == Role::Leader
     }
@@ -176,12 +176,12 @@ pub struct Trouble {
     pub reason: String,
     /// The remedy, in one line.
     pub hint: String,
-    /// The error of an attempt to reach a node that matters here, if any. It may name addresses.
+    /// The connection error of a relevant node, if any. It may contain addresses.
     pub error: Option<String>,
 }
 
 impl Trouble {
-    /// The cause, with the error.
+    /// Returns the cause, with the error appended.
     pub fn detail(&self) -> String {
         match &self.error {
             Some(error) => format!("{} ({error})", self.reason),

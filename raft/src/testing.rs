@@ -23,7 +23,7 @@ use crate::{Boot, Config, Endpoint, Fatal, Handle, Identity, Safeguard, start};
 pub use suite::storage_suite;
 use wire::{Conditions, Wires};
 
-/// Bytes on their way in one direction of a stream.
+/// Buffer size of one direction of a stream, in bytes.
 const STREAM_BYTES: usize = 256 << 10;
 /// Connections that wait to be accepted.
 const BACKLOG: usize = 64;
@@ -57,7 +57,7 @@ struct Wiring {
     dialled: BTreeMap<(String, String), u64>,
     cut: BTreeSet<String>,
     vouched: BTreeMap<String, PeerIdentity>,
-    /// Absent where connections take no time and stay open.
+    /// `None` if connections have no latency and are never cut.
     wires: Option<Wires>,
 }
 
@@ -68,12 +68,12 @@ impl Wiring {
     }
 }
 
-/// A network in memory. Who dials has the identity it was given, whatever it says.
+/// An in-memory network. A dialler has its assigned identity, regardless of what its messages claim.
 #[derive(Clone, Default)]
 pub struct Network(Arc<Mutex<Wiring>>);
 
 impl Network {
-    /// A network whose links can be slow, and cut while connections are open.
+    /// Creates a network whose links can be slowed down, and cut while connections are open.
     pub fn with_wires() -> Self {
         let network = Self::default();
         network.0.lock().wires = Some(Wires::default());
@@ -86,12 +86,12 @@ impl Network {
         }
     }
 
-    /// From now on every link takes this long one way, and up to `jitter` more.
+    /// Sets the one-way latency of every link, plus a random delay of up to `jitter`.
     pub fn slow_down(&self, latency: Duration, jitter: Duration) {
         self.change(|now| (now.latency, now.jitter) = (latency, jitter));
     }
 
-    /// From now on nothing gets through between two nodes, either way. Neither is told.
+    /// Silently blocks traffic between two nodes in both directions.
     pub fn part(&self, one: u64, other: u64) {
         self.change(|now| now.cut.extend(both_ways(one, other)));
     }
@@ -112,7 +112,7 @@ impl Network {
         Box::new(MemoryListener(accepted))
     }
 
-    /// A dialler that is known as `uri` to those it dials; `None`: it shows no certificate.
+    /// Returns a dialler with the identity `uri`. With `None` it presents no certificate.
     pub fn dialer(&self, uri: Option<&str>) -> Arc<dyn Dial> {
         Arc::new(MemoryDialer {
             network: self.clone(),
@@ -120,12 +120,12 @@ impl Network {
         })
     }
 
-    /// Whoever is known by the URI of `identity` shows this one from now on, on new connections.
+    /// Makes new connections of the node with this URI present `identity`.
     pub fn vouch(&self, identity: PeerIdentity) {
         self.0.lock().vouched.insert(identity.uri.clone(), identity);
     }
 
-    /// From now on nobody reaches this address.
+    /// Makes an address unreachable.
     pub fn cut(&self, address: &str) {
         self.0.lock().cut.insert(address.to_owned());
     }
@@ -135,7 +135,7 @@ impl Network {
         self.0.lock().cut.remove(address);
     }
 
-    /// How many connections `uri` has made to an address.
+    /// Returns the number of connections that `uri` has made to an address.
     pub fn dialled(&self, uri: &str, address: &str) -> u64 {
         let key = (uri.to_owned(), address.to_owned());
         self.0.lock().dialled.get(&key).copied().unwrap_or(0)
@@ -208,18 +208,18 @@ impl Dial for MemoryDialer {
 /// The engines of a node.
 #[derive(Clone)]
 pub struct Engines {
-    /// That of [`Store::Log`].
+    /// The engine of [`Store::Log`].
     pub log: Arc<dyn Engine>,
-    /// That of [`Store::State`].
+    /// The engine of [`Store::State`].
     pub state: Arc<dyn Engine>,
 }
 
 /// The simulated disks of a node.
 #[derive(Clone, Debug)]
 pub struct Disks {
-    /// That of [`Store::Log`].
+    /// The disk of [`Store::Log`].
     pub log: Disk,
-    /// That of [`Store::State`].
+    /// The disk of [`Store::State`].
     pub state: Disk,
 }
 
@@ -233,7 +233,7 @@ impl Default for Disks {
 }
 
 impl Disks {
-    /// Other disks with the content of these.
+    /// Returns copies of both disks.
     pub fn fork(&self) -> Self {
         Self {
             log: self.log.fork(),
@@ -241,13 +241,13 @@ impl Disks {
         }
     }
 
-    /// From now on keeps both disks as they are after each write and each sync.
+    /// Starts recording copies of both disks after each write and each sync.
     pub fn record(&self) {
         self.log.record();
         self.state.record();
     }
 
-    /// Both disks as they were after each step since recording began.
+    /// Returns the state of both disks after each recorded step.
     pub fn steps(&self) -> Vec<Self> {
         let (log, state) = (self.log.steps(), self.state.steps());
         let mut numbers: Vec<u64> = log.iter().chain(&state).map(|(number, _)| *number).collect();
@@ -266,7 +266,7 @@ impl Disks {
         both.collect()
     }
 
-    /// Engines on them.
+    /// Opens an engine on each disk.
     pub fn open(&self) -> Engines {
         Engines {
             log: self.log.open(),
@@ -298,7 +298,7 @@ pub fn identity(node: u64) -> Identity {
     }
 }
 
-/// Where node `node` is to be reached.
+/// Returns the endpoints of node `node`.
 pub fn endpoint(node: u64) -> Endpoint {
     Endpoint {
         raft: format!("raft-{node}:1"),
@@ -349,27 +349,27 @@ pub async fn start_node_of(
     start(boot).await
 }
 
-/// From now on this node, and no other, applies entries as `change` leaves them: what a bit that flips in memory, or a
-/// rule that is not the same everywhere, does to one replica. Rows, memory and log of the node go together.
+/// Makes only this node pass entries through `change` before applying them. Simulates a memory bit flip or
+/// non-deterministic apply on one replica. The node's rows and memory stay consistent with each other.
 pub fn tamper(handle: &Handle, change: impl FnMut(&mut Entry) + Send + 'static) {
     handle.node.machine.shared.applier.lock().tamper = Some(Box::new(change));
 }
 
-/// A planted bug: whether this node purges its log as if no node were being rebuilt by snapshot.
+/// Plants or removes a bug: this node purges its log as if no node were being rebuilt by snapshot.
 pub fn ignore_rebuilds(handle: &Handle, ignore: bool) {
     let rebuilds = &handle.node.machine.shared.rebuilds;
     rebuilds.ignored.store(ignore, Ordering::Relaxed);
 }
 
-/// Takes a safeguard out of a node, for as long as its process runs: the fault that it is there for can then be seen.
+/// Disables a safeguard until the node's process ends, which exposes the fault that it prevents.
 pub fn take_out(handle: &Handle, safeguard: Safeguard) {
     handle.node.safeguards.take_out(safeguard);
 }
 
-/// A cluster of one node on simulated disks, which leads when this returns.
+/// Starts a single-node cluster on simulated disks, and waits until the node leads.
 ///
 /// # Errors
-/// It did not come up.
+/// The node failed to start.
 pub async fn single() -> Result<(Handle, Disks), crate::Error> {
     let disks = Disks::default();
     let handle = start_node(&Network::default(), 1, disks.open(), config()).await?;

@@ -13,8 +13,8 @@ pub(crate) use ids::{CommittedLeaderId, LogId, Membership, StoredMembership, Vot
 pub(crate) use payload::{Command, Payload, Reply};
 pub(crate) use rows::{LogIdRow, MembershipRow, NUMBER_MAX, StoredMembershipRow, VoteRow};
 
-/// Tokio, with randomness that follows from one seed, so that a simulation can be repeated. In
-/// production the seed is random.
+/// Tokio, with all randomness derived from one seed, so that simulations are reproducible. In production the seed is
+/// random.
 pub(crate) type Runtime = DeterministicRng<TokioRuntime>;
 
 openraft::declare_raft_types!(

@@ -1,31 +1,31 @@
-//! Several histograms as text.
+//! Renders histograms as text.
 
 use std::fmt;
 
 use crate::{Histogram, least_of};
 
-/// Columns of the longest bar.
+/// Width of the longest bar, in columns.
 const BAR: u128 = 40;
 
-/// Histograms with names, to be shown under each other.
+/// Named histograms, rendered one below the other.
 pub struct AsciiChart<T = ()> {
     series: Vec<(String, Histogram<T>)>,
 }
 
 impl<T> AsciiChart<T> {
-    /// One without histograms.
+    /// Creates an empty chart.
     pub fn new() -> Self {
         Self { series: Vec::new() }
     }
 
-    /// With another histogram.
+    /// Adds a histogram.
     #[must_use]
     pub fn add(mut self, name: &str, histogram: Histogram<T>) -> Self {
         self.series.push((name.to_owned(), histogram));
         self
     }
 
-    /// To be printed: a line for each bucket that holds something.
+    /// Returns a printable form with one line per non-empty bucket.
     pub fn detailed(&self) -> Detailed<'_, T> {
         Detailed(self)
     }
@@ -37,7 +37,7 @@ impl<T> Default for AsciiChart<T> {
     }
 }
 
-/// Shows all of a chart: the least value of each bucket, how many there are, and a bar.
+/// Displays each bucket's lower bound, its count and a bar.
 pub struct Detailed<'a, T>(&'a AsciiChart<T>);
 
 impl<T> fmt::Display for Detailed<'_, T> {
@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_for_each_bucket_that_holds_something() {
+    fn chart_has_one_line_per_non_empty_bucket() {
         let mut histogram = Histogram::new();
         histogram.record_n(1, 40);
         histogram.record(100);

@@ -1,8 +1,8 @@
-//! Histograms of `u64` in 252 buckets, as openraft counts its batches in: what it uses of the crate `base2histogram`, in
-//! whose place this one is put (`[patch.crates-io]` of the workspace, docs/adr/0009).
+//! Histograms of `u64` with 252 buckets, which openraft uses to count batch sizes. Replaces the part of the
+//! `base2histogram` crate that openraft needs (`[patch.crates-io]` of the workspace, docs/adr/0009).
 //!
-//! Deliberately not here: sliding windows, other resolutions, and tables. What bucket a value is in, and where a bucket
-//! begins, takes a few instructions to compute.
+//! Sliding windows, other resolutions and lookup tables are left out. Computing a value's bucket or a bucket's lower
+//! bound takes only a few instructions.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -11,23 +11,23 @@ mod chart;
 
 pub use chart::{AsciiChart, Detailed};
 
-/// Values below this have a bucket each. Above, there are as many buckets from each power of two to the next.
+/// Values below this have one bucket each. Above it, each power of two is split into this many buckets.
 const GROUP: usize = 4;
-/// Bits that tell the bucket: the highest one that is set and two more.
+/// Number of bits that select the bucket: the highest set bit and the next two.
 const WIDTH: u32 = 3;
-/// Buckets that cover every `u64`.
+/// Number of buckets needed to cover every `u64`.
 const BUCKETS: usize = GROUP * (u64::BITS - WIDTH + 2) as usize;
 
-/// How often values of each size were seen. `T` is there for those who name it, and carries nothing.
+/// Counts values by magnitude. `T` is unused and exists for compatibility with the original crate.
 pub struct Histogram<T = ()> {
     counts: Box<[u64; BUCKETS]>,
     total: u64,
     slot: PhantomData<fn() -> T>,
 }
 
-/// Samples, and the value below which a share of them is: `p99` is that of 99 %.
+/// Sample count and percentiles: 99 % of the samples are below `p99`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the names are what there is to say")]
+#[allow(missing_docs, reason = "the field names are self-explanatory")]
 pub struct PercentileStats {
     pub samples: u64,
     pub p0_1: u64,
@@ -41,7 +41,7 @@ pub struct PercentileStats {
 }
 
 impl<T> Histogram<T> {
-    /// One that has seen nothing.
+    /// Creates an empty histogram.
     pub fn new() -> Self {
         Self {
             counts: Box::new([0; BUCKETS]),
@@ -55,7 +55,7 @@ impl<T> Histogram<T> {
         self.record_n(value, 1);
     }
 
-    /// Counts a value `count` times. Counters stay at their maximum once they have reached it.
+    /// Counts a value `count` times. Counters saturate.
     pub fn record_n(&mut self, value: u64, count: u64) {
         if let Some(bucket) = self.counts.get_mut(bucket_of(value)) {
             *bucket = bucket.saturating_add(count);
@@ -63,19 +63,19 @@ impl<T> Histogram<T> {
         self.total = self.total.saturating_add(count);
     }
 
-    /// How many values were counted.
+    /// Returns the number of recorded values.
     pub fn total(&self) -> u64 {
         self.total
     }
 
-    /// The value below which a share `p` of the values is, from 0 to 1; 0 where there are none. It is right to within
-    /// a bucket, whose width is at most a quarter of the value; within it, values are taken to be spread evenly.
+    /// Returns the quantile `p` (0 to 1), or 0 if the histogram is empty. The error is at most one bucket, whose width
+    /// is at most a quarter of the value. Values are assumed to be evenly spread within a bucket.
     pub fn percentile(&self, p: f64) -> u64 {
         let rank = (self.total as f64 * p).ceil().clamp(1.0, (self.total as f64).max(1.0)) as u64;
         let mut before = 0_u64;
         for (bucket, count) in self.filled() {
             if rank <= before.saturating_add(count) {
-                // The middle of this value's share of the bucket, of which there are `count`.
+                // Splits the bucket into `count` equal parts, and takes the middle of this value's part.
                 let share = (2 * u128::from(rank - before) - 1) * u128::from(width_of(bucket));
                 let into = u64::try_from(share / (2 * u128::from(count))).unwrap_or(u64::MAX);
                 return least_of(bucket).saturating_add(into);
@@ -85,7 +85,7 @@ impl<T> Histogram<T> {
         0
     }
 
-    /// The usual percentiles.
+    /// Returns the common percentiles.
     pub fn percentile_stats(&self) -> PercentileStats {
         PercentileStats {
             samples: self.total,
@@ -100,14 +100,14 @@ impl<T> Histogram<T> {
         }
     }
 
-    /// Buckets that hold something, and how much.
+    /// Returns the non-empty buckets with their counts.
     fn filled(&self) -> impl Iterator<Item = (usize, u64)> + '_ {
         let counted = self.counts.iter().copied().enumerate();
         counted.filter(|(_, count)| *count > 0)
     }
 }
 
-/// The bucket of a value, from 0 to `BUCKETS - 1`.
+/// Returns the bucket of a value, from 0 to `BUCKETS - 1`.
 fn bucket_of(value: u64) -> usize {
     if value < GROUP as u64 {
         return value as usize;
@@ -117,7 +117,7 @@ fn bucket_of(value: u64) -> usize {
     GROUP + dropped as usize * GROUP + within
 }
 
-/// The least value of a bucket.
+/// Returns the lower bound of a bucket.
 fn least_of(bucket: usize) -> u64 {
     if bucket < GROUP {
         return bucket as u64;
@@ -125,7 +125,7 @@ fn least_of(bucket: usize) -> u64 {
     ((GROUP + bucket % GROUP) as u64) << (bucket / GROUP - 1)
 }
 
-/// How many values share a bucket.
+/// Returns the number of distinct values in a bucket.
 fn width_of(bucket: usize) -> u64 {
     1 << (bucket / GROUP).saturating_sub(1)
 }
@@ -176,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn buckets_follow_on_each_other_and_cover_everything() {
+    fn buckets_are_contiguous_and_cover_all_values() {
         assert_eq!(BUCKETS, 252);
         let mut next = 0;
         for bucket in 0..BUCKETS {
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_one_thing_and_the_largest() {
+    fn percentiles_handle_empty_small_and_maximum_values() {
         let mut histogram = Histogram::<()>::new();
         assert_eq!((histogram.total(), histogram.percentile(0.5)), (0, 0));
         histogram.record(0);
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cloned_counts_on_its_own() {
+    fn clone_counts_independently() {
         let mut histogram: Histogram = Histogram::default();
         histogram.record(7);
         let mut other = histogram.clone();

@@ -1,11 +1,11 @@
-//! What RocksDB's errors mean.
+//! Maps RocksDB errors to engine errors.
 
 use std::io;
 
 use raft::engine::EngineError;
 use rocksdb::ErrorKind;
 
-/// RocksDB names the file in its message; `context` says what was being done.
+/// `context` names the failed operation. RocksDB's own message names the file.
 pub(crate) fn translate(context: &str, error: rocksdb::Error) -> EngineError {
     let message = error.to_string();
     match error.kind() {
@@ -18,9 +18,9 @@ pub(crate) fn translate(context: &str, error: rocksdb::Error) -> EngineError {
         }
         ErrorKind::InvalidArgument if message.contains("olumn famil") => EngineError::Foreign {
             place: context.to_owned(),
-            detail: format!("has other tables than this release knows ({message})"),
+            detail: format!("has tables that this release does not support ({message})"),
         },
-        // The directory was there, and was made whole: a file that its other files name is lost.
+        // The directory exists and was fully created, so a file that the other files refer to has been lost.
         ErrorKind::IOError if message.contains("No such file") => EngineError::corrupt(context, message),
         ErrorKind::IOError if message.contains("No space left") => {
             EngineError::io(context, io::Error::new(io::ErrorKind::StorageFull, message))

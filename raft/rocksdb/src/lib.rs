@@ -1,8 +1,8 @@
-//! RocksDB behind `raft`'s `Engine`.
+//! Implements `raft`'s `Engine` with RocksDB.
 //!
-//! Owns: how the two stores of a node are laid out and tuned in RocksDB, and what each of its
-//! errors means. Does not own: what the rows mean, when they are written or synced, or whether
-//! a directory belongs to this node (`raft` checks the marker row it keeps in each store).
+//! This crate owns the layout and tuning of a node's two stores, and the mapping of RocksDB errors. `raft` decides what
+//! rows mean and when they are written or synced. It also checks that a directory belongs to this node, using a marker
+//! row in each store.
 
 mod error;
 mod memory;
@@ -32,8 +32,8 @@ pub struct RocksEngine {
     store: Store,
     path: PathBuf,
     options: Options,
-    /// Sequence number of the last change that is synced. Held during a logged write, so that no other write comes between
-    /// a record and its sync.
+    /// Sequence number of the last synced change. Locked during a logged write, so that no other write comes between a
+    /// record and its sync.
     durable: Mutex<u64>,
 }
 
@@ -47,12 +47,12 @@ impl std::fmt::Debug for RocksEngine {
 }
 
 impl RocksEngine {
-    /// Opens the store in directory `path`, creating it if it is not there. The caller has to make sure that no other
-    /// process uses the directory: a torn journal is cut before RocksDB checks for other processes.
+    /// Opens the store in directory `path`, creating it if needed. The caller must ensure that no other process uses
+    /// the directory: a torn journal is truncated before RocksDB checks its lock.
     ///
     /// # Errors
-    /// [`EngineError::Foreign`] when another process has it open, [`EngineError::Corrupt`] naming
-    /// the file when something in it fails its checksum or has the wrong length.
+    /// [`EngineError::Foreign`] if another process has it open. [`EngineError::Corrupt`], naming the file, on a bad
+    /// checksum or length.
     pub fn open(path: &Path, store: Store, options: &Options) -> Result<Self, EngineError> {
         let context = || format!("{} store in {}", store.as_str(), path.display());
         repair::repair(path)?;
@@ -63,7 +63,7 @@ impl RocksEngine {
         shared.bound(&mut database);
         let db = DB::open_cf_descriptors(&database, path, tables).map_err(|e| translate(&context(), e))?;
         let engine = Self {
-            // RocksDB has written out and synced what it read from its journal.
+            // RocksDB has flushed and synced everything that it replayed from its journal.
             durable: Mutex::new(db.latest_sequence_number()),
             db,
             store,
@@ -72,14 +72,14 @@ impl RocksEngine {
         };
         engine.check_bookkeeping()?;
         if store == Store::Log {
-            // The new journal begins with a durable record, against which all later ones are judged.
+            // Starts the new journal with a durable record, the baseline for checking all later records.
             engine.write(Batch::new(), Durability::Synced)?;
         }
         Ok(engine)
     }
 
-    /// Reads the small tables whole. Only single rows of them are looked up later, and a damaged block that holds
-    /// none of the newest would be found by a compaction, at a time of its own choosing.
+    /// Reads the small metadata tables in full. Later reads are point lookups, so only a compaction would find a
+    /// damaged block of old rows, at an unpredictable time.
     fn check_bookkeeping(&self) -> Result<(), EngineError> {
         for table in self.store.tables() {
             match table {
@@ -130,7 +130,7 @@ fn encoded_bytes(batch: &Batch) -> usize {
     32 + batch.bytes() + 12 * batch.changes().len()
 }
 
-/// Makes a store's directory, if it is not there, so that a power cut cannot take it from the one that it is in.
+/// Creates a store's directory if needed, and syncs the parent so that the directory survives a power loss.
 fn create(path: &Path) -> io::Result<()> {
     if path.is_dir() {
         return Ok(());
@@ -245,7 +245,7 @@ impl Engine for RocksEngine {
         }
         for KeyRange { table, from, to } in ranges {
             let mut options = Self::bounded(from, to);
-            // All of it is read once: it would push out what is read often.
+            // Each row is read once, and caching it would evict hot blocks.
             options.fill_cache(false);
             for row in pinned.iterator_cf_opt(self.table(*table)?, options, IteratorMode::Start) {
                 let (key, value) = row.map_err(|e| self.failed("export", e))?;

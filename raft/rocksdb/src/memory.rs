@@ -1,4 +1,4 @@
-//! What a store takes of memory, as RocksDB itself counts it.
+//! Memory usage of a store, as reported by RocksDB.
 
 use rocksdb::properties;
 
@@ -9,21 +9,21 @@ use crate::RocksEngine;
 pub struct Memory {
     /// Blocks that were read from files, index and filter blocks included.
     pub block_cache: u64,
-    /// Writes that are in no file yet, those that are being written out included.
+    /// Writes that are not in a file yet, including memtables being flushed.
     pub memtables: u64,
-    /// What open files keep beside the cache.
+    /// Memory that open files use outside the cache.
     pub table_readers: u64,
 }
 
 impl RocksEngine {
-    /// What the store takes now.
+    /// Returns the store's current memory usage.
     pub fn memory(&self) -> Memory {
         let mut memory = Memory::default();
         for table in self.store.tables() {
             let Ok(table) = self.table(*table) else { continue };
-            // RocksDB knows all of these of every table; what it does not say is not counted.
+            // RocksDB has these properties for every table. A missing one counts as 0.
             let of = |name| self.db.property_int_value_cf(table, name).ok().flatten().unwrap_or(0);
-            // All tables share one cache, so each of them tells of the whole.
+            // All tables share one cache, so each reports the total.
             memory.block_cache = of(properties::BLOCK_CACHE_USAGE);
             memory.memtables += of(properties::SIZE_ALL_MEM_TABLES);
             memory.table_readers += of(properties::ESTIMATE_TABLE_READERS_MEM);
@@ -40,7 +40,7 @@ mod tests {
     use crate::Options;
 
     #[test]
-    fn what_is_written_is_counted_and_what_is_read_again_is_cached() {
+    fn writes_count_as_memtables_and_reads_as_block_cache() {
         let directory = tempfile::tempdir().unwrap();
         let engine = RocksEngine::open(directory.path(), Store::State, &Options::default()).unwrap();
         let (empty, mut batch) = (engine.memory(), Batch::new());

@@ -1,4 +1,4 @@
-//! How the stores are tuned.
+//! RocksDB tuning.
 
 use raft::engine::{Store, Table};
 use rocksdb::{
@@ -7,14 +7,14 @@ use rocksdb::{
 
 const MIB: usize = 1 << 20;
 
-/// What can be tuned.
+/// Tunable settings of a store.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Bytes of memtables before RocksDB writes them out, of the state store; half of it of the log store. All tables of
-    /// a store share them. More means fewer, larger files and, for the state, more log to replay after a crash. While
-    /// they are written out, up to as many again are taken by the next.
+    /// Memtable bytes at which the state store flushes. The log store uses half. All tables of a store share this
+    /// budget. A higher value gives fewer, larger files and, for the state store, more log to replay after a crash.
+    /// During a flush, new memtables can use the same amount again.
     pub memtable_bytes: usize,
-    /// Bytes of log that RocksDB keeps in write-ahead files before it writes memtables out.
+    /// Bytes of write-ahead files at which RocksDB flushes the log store's memtables.
     pub wal_bytes_max: u64,
     /// Bytes of decompressed blocks cached for reads, per store.
     pub cache_bytes: usize,
@@ -33,31 +33,31 @@ impl Default for Options {
     }
 }
 
-/// What the tables of one store share.
+/// The block cache and memtable budget that a store's tables share.
 pub(crate) struct Shared {
     cache: Cache,
     memtables: WriteBufferManager,
 }
 
 impl Shared {
-    /// Has all tables of a database count on the same memory for their memtables.
+    /// Makes all tables of a database share the memtable budget.
     pub(crate) fn bound(&self, database: &mut rocksdb::Options) {
         database.set_write_buffer_manager(&self.memtables);
     }
 }
 
 impl Options {
-    /// What the tables of one store share.
+    /// Creates the resources that a store's tables share.
     pub(crate) fn shared(&self, store: Store) -> Shared {
         Shared {
             cache: Cache::new_lru_cache(self.cache_bytes),
-            // Writers are not held up at the limit: the tables' own limit of two memtables does that.
+            // Does not stall writers at the budget. The per-table limit of two memtables does that.
             memtables: WriteBufferManager::new_write_buffer_manager(self.memtables(store), false),
         }
     }
 
-    /// The log is written in order of its keys: but for what was truncated its files do not overlap, and are moved where
-    /// others are merged. So more and smaller ones cost next to nothing.
+    /// Returns the memtable budget. The log is written in key order, so its files overlap only after a truncation.
+    /// Compaction moves such files without merging them, which makes many small files cheap.
     fn memtables(&self, store: Store) -> usize {
         match store {
             Store::Log => self.memtable_bytes / 2,
@@ -72,16 +72,15 @@ impl Options {
         options.set_paranoid_checks(true);
         options.set_max_open_files(self.open_files_max);
         options.set_max_background_jobs(2);
-        // Every new file grows a buffer of its own up to this size, in fresh pages.
+        // Every new file allocates its own buffer of up to this size, in fresh pages.
         options.set_writable_file_max_buffer_size(128 << 10);
         options.set_log_level(LogLevel::Warn);
         options.set_keep_log_file_num(2);
         options.set_max_log_file_size(4 * MIB);
         match store {
             Store::Log => {
-                // A torn end has been cut off. Anything else that does not check out in the
-                // write-ahead log is corruption and stops the node: the default mode would
-                // silently drop acknowledged entries after it.
+                // A torn end has already been truncated. Any other bad record in the write-ahead log is corruption and
+                // stops the node. The default mode would silently drop the acknowledged entries after it.
                 options.set_wal_recovery_mode(DBRecoveryMode::AbsoluteConsistency);
                 options.set_track_and_verify_wals_in_manifest(true);
                 options.set_max_total_wal_size(self.wal_bytes_max);
@@ -103,25 +102,25 @@ impl Options {
         ColumnFamilyDescriptor::new(table.as_str(), self.family(table, blocks))
     }
 
-    /// As [`Options::database`], for files that are only looked at once more, each of them.
+    /// Like [`Options::database`], for reading each file once during verification.
     pub(crate) fn verification(&self, store: Store, past_the_system_cache: bool) -> rocksdb::Options {
         let mut options = self.database(store);
         options.set_max_open_files(-1);
         options.set_max_file_opening_threads(1);
         options.set_skip_stats_update_on_db_open(true);
-        // What is in a write-ahead file may be written right now, and is no part of what is looked at.
+        // Write-ahead files may be written concurrently, and are not verified.
         options.set_wal_recovery_mode(DBRecoveryMode::SkipAnyCorruptedRecord);
         options.set_track_and_verify_wals_in_manifest(false);
         options.set_use_direct_reads(past_the_system_cache);
         options
     }
 
-    /// As [`Options::table`], so that every block comes from the file.
+    /// Like [`Options::table`], but without a cache, so that every block is read from the file.
     pub(crate) fn uncached(&self, table: Table) -> ColumnFamilyDescriptor {
         let mut blocks = BlockBasedOptions::default();
         blocks.disable_cache();
         let mut options = self.family(table, blocks);
-        // Rows that newer ones hide are read one by one, rather than leapt over.
+        // Reads overwritten rows one by one instead of seeking past them.
         options.set_max_sequential_skip_in_iterations(u64::MAX);
         ColumnFamilyDescriptor::new(table.as_str(), options)
     }

@@ -1,9 +1,9 @@
 //! Repairs a store's journals before RocksDB reads them.
 //!
-//! RocksDB cannot tell the torn end of a journal from damage: depending on its mode it refuses both, or drops whatever
-//! follows the first bad record. It also trusts the type of a record before its checksum, and reads for ever at some
-//! flipped bits. So the journals are [examined](raft::engine::journal) first: a torn end is cut off, and RocksDB reads
-//! whole records only; damage stops the node.
+//! RocksDB cannot distinguish a journal's torn end from corruption. Depending on its mode, it rejects both or drops
+//! everything after the first bad record. It also trusts a record's type before its checksum, and some bit flips make
+//! it loop forever. So the journals are [examined](raft::engine::journal) first. A torn end is truncated, so that
+//! RocksDB reads only whole records. Corruption stops the node.
 
 use std::fs::{self, File};
 use std::io;
@@ -12,10 +12,10 @@ use std::path::{Path, PathBuf};
 use raft::engine::EngineError;
 use raft::engine::journal::{Cut, Examiner, Kind};
 
-/// Cuts the torn ends off the journals in the directory of a store, which may be absent.
+/// Truncates torn journal ends in a store's directory. The directory may be missing.
 ///
 /// # Errors
-/// [`EngineError::Corrupt`] names the file and the place in it that is damaged; then nothing was changed.
+/// [`EngineError::Corrupt`] with the damaged file and offset. Nothing is changed in that case.
 pub(crate) fn repair(directory: &Path) -> Result<(), EngineError> {
     let manifest = manifest(directory)?;
     let (manifest_cut, first_needed) = examine(&manifest, Kind::Files)?;
@@ -33,8 +33,8 @@ fn failed(path: &Path, error: io::Error) -> EngineError {
     EngineError::io(format!("reading {}", path.display()), error)
 }
 
-/// The journal of the store's files that is in use: a crash may have left others. None if it cannot be found, which RocksDB
-/// reports.
+/// Returns the current manifest; a crash may have left others. Returns an empty list if it is missing, which RocksDB
+/// then reports.
 fn manifest(directory: &Path) -> Result<Vec<PathBuf>, EngineError> {
     let current = directory.join("CURRENT");
     let name = match fs::read_to_string(&current) {
@@ -49,7 +49,7 @@ fn manifest(directory: &Path) -> Result<Vec<PathBuf>, EngineError> {
     Ok(if named { vec![path] } else { Vec::new() })
 }
 
-/// The files of the write-ahead log that are needed, the oldest first.
+/// Returns the write-ahead files that are still needed, oldest first.
 fn logs(directory: &Path, first_needed: u64) -> Result<Vec<PathBuf>, EngineError> {
     let entries = match fs::read_dir(directory) {
         Ok(entries) => entries,
@@ -69,7 +69,7 @@ fn logs(directory: &Path, first_needed: u64) -> Result<Vec<PathBuf>, EngineError
     Ok(found.into_iter().map(|(_, path)| path).collect())
 }
 
-/// Returns the place to cut a journal at, if any, and the first file of changes that it names as needed.
+/// Returns the offset to truncate a journal at, if any, and the first write-ahead file that it lists as needed.
 fn examine(files: &[PathBuf], kind: Kind) -> Result<(Option<Cut>, u64), EngineError> {
     let mut examiner = Examiner::new(kind);
     for path in files {
@@ -83,7 +83,7 @@ fn examine(files: &[PathBuf], kind: Kind) -> Result<(Option<Cut>, u64), EngineEr
     Ok((examiner.finish(), first_needed))
 }
 
-/// Cuts the first of these files, and empties the others.
+/// Truncates the first file and empties the others.
 fn cut_off(files: &[PathBuf], cut: &Cut) -> io::Result<()> {
     let mut keep = u64::try_from(cut.at).unwrap_or(u64::MAX);
     for path in files {
@@ -97,7 +97,7 @@ fn cut_off(files: &[PathBuf], cut: &Cut) -> io::Result<()> {
                 from = keep,
                 bytes,
                 found = cut.what,
-                "a crash tore the end of a journal, which is cut off: nothing in it was acknowledged"
+                "a crash tore the end of a journal; truncated it without losing an acknowledged write"
             );
         }
         keep = 0;
@@ -128,8 +128,8 @@ mod tests {
         engine.write(batch, durability).unwrap();
     }
 
-    /// A store as the power cut finds it: rows 1 to 3 are synced, rows 4 and 5 are not. Also the name of its newest journal,
-    /// and where in it the unsynced rows are.
+    /// Returns a store at the moment of a power loss: rows 1 to 3 are synced, rows 4 and 5 are not. Also returns the
+    /// path of its newest journal and the byte range of the unsynced rows.
     fn image() -> (TempDir, PathBuf, Range<usize>) {
         let (used, image) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let engine = open(used.path()).unwrap();
@@ -153,7 +153,7 @@ mod tests {
         }
     }
 
-    /// The rows of a copy of the image with this journal, or why it does not open.
+    /// Opens a copy of the image with this journal content, and returns its rows.
     fn rows(image: &Path, journal: &Path, bytes: &[u8]) -> Result<Vec<u8>, EngineError> {
         let directory = tempfile::tempdir().unwrap();
         copy(image, directory.path());
@@ -161,7 +161,7 @@ mod tests {
         let engine = open(directory.path())?;
         let rows = engine.scan(Table::Log, &[0], &[9], 9)?;
         drop(engine);
-        // The journal stays cut.
+        // The truncation persists.
         let again = open(directory.path())?.scan(Table::Log, &[0], &[9], 9)?;
         assert_eq!(rows, again);
         Ok(rows.iter().map(|(key, _)| key[0]).collect())
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_to_what_was_synced_is_named() {
+    fn corruption_of_synced_records_is_reported_with_file_name() {
         let (image, journal, unsynced) = image();
         let whole = fs::read(&journal).unwrap();
         for at in (0..whole.len()).step_by(whole.len() / 40) {
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn torn_end_of_the_journal_of_files_is_cut_off() {
+    fn torn_end_of_manifest_is_cut_off() {
         for store in [Store::Log, Store::State] {
             let (used, image) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
             let engine = RocksEngine::open(used.path(), store, &Options::default()).unwrap();
@@ -249,7 +249,8 @@ mod tests {
                 rest[at..].fill(0);
                 for torn in [&first, &rest, &whole[..at].to_vec()] {
                     let rows = found(torn);
-                    // The state store has no other journal: it is as it was before it was written out, or after.
+                    // The state store has no write-ahead log, so it holds the state from either before or after the
+                    // flush.
                     let is_before = store == Store::State && rows == vec![1; all.len()];
                     assert!(rows == all || is_before, "{store:?}, byte {at}: {rows:?}");
                 }
@@ -258,14 +259,14 @@ mod tests {
     }
 
     #[test]
-    fn journals_that_are_not_in_use_do_not_matter() {
+    fn obsolete_journals_are_ignored() {
         let directory = tempfile::tempdir().unwrap();
         put(&open(directory.path()).unwrap(), 1, 10, Durability::Synced);
-        // As a crash leaves them while a store is opened.
+        // A crash during open can leave such a file.
         fs::write(directory.path().join("MANIFEST-999999"), vec![7; 100]).unwrap();
         assert!(open(directory.path()).is_ok());
 
-        // Obsolete since its changes were written out, and removed; a power cut may bring it back, and torn.
+        // This file is obsolete after the flush and gets removed. A power loss may bring it back, torn.
         let engine = open(directory.path()).unwrap();
         put(&engine, 2, 9_000, Durability::Synced);
         let obsolete = logs(directory.path(), 0).unwrap().pop().unwrap();

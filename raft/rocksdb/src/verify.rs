@@ -1,9 +1,8 @@
-//! A store's files, read again from the disk while the store is in use.
+//! Verifies a store's files on disk while the store is in use.
 //!
-//! What is read through the open store may come from its block cache, and from the operating system's: it says nothing
-//! of what has become of the disk since. So the files are opened a second time, read-only, without a cache of ours and
-//! past that of the system, and every block in them is read and checked against its checksum: also those that hold
-//! nothing but rows which newer ones hide, because a compaction will read them one day.
+//! Reads through the open store may be served by the block cache or the page cache, which hides disk corruption. So the
+//! files are opened a second time, read-only and bypassing both caches. Every block is read and checked against its
+//! checksum. That includes blocks with only overwritten rows, because a compaction will read them eventually.
 
 use std::ops::ControlFlow;
 
@@ -13,11 +12,11 @@ use rocksdb::{DB, ReadOptions};
 use crate::RocksEngine;
 use crate::error::translate;
 
-/// Bytes read ahead of the rows that are looked at.
+/// Read-ahead size, in bytes.
 const READ_AHEAD: usize = 256 << 10;
 
 impl RocksEngine {
-    /// Reads every block of every file. `visit` is told the bytes of each row that is there, and may break it off.
+    /// Reads every block of every file. `visit` receives the size of each live row, and may stop the scan.
     pub(crate) fn verify_files(&self, visit: &mut dyn FnMut(usize) -> ControlFlow<()>) -> Result<(), EngineError> {
         let files = self.reopened()?;
         for table in self.store.tables() {
@@ -29,8 +28,8 @@ impl RocksEngine {
             })?;
             let mut options = ReadOptions::default();
             options.set_total_order_seek(true);
-            // Rows that were removed are still in blocks, and those are what is looked at.
-            #[allow(deprecated, reason = "it is not for speed, which is what it is discouraged for")]
+            // Deleted rows still occupy blocks, and those must be verified too.
+            #[allow(deprecated, reason = "deprecated as an optimization; used here to read every block")]
             options.set_ignore_range_deletions(true);
             options.set_readahead_size(READ_AHEAD);
             let mut rows = files.raw_iterator_cf_opt(handle, options);
@@ -46,12 +45,12 @@ impl RocksEngine {
         Ok(())
     }
 
-    /// The files as they are now, open a second time. They stay readable when a compaction removes them.
+    /// Opens the current files a second time. They stay readable if a compaction removes them.
     fn reopened(&self) -> Result<DB, EngineError> {
-        // From the look at the list of files until all of them are open.
+        // No file may be deleted between listing the files and opening them.
         self.db.disable_file_deletions().map_err(|e| self.failed("verify", e))?;
         let opened = match self.open_beside(true) {
-            // Not every file system can be read past its cache.
+            // Some file systems do not support direct reads.
             Err(EngineError::Io { .. }) => self.open_beside(false),
             opened => opened,
         };
@@ -133,12 +132,12 @@ mod tests {
     }
 
     #[test]
-    fn a_flip_beneath_a_cached_block_is_found() {
+    fn verify_detects_bit_flip_in_cached_block() {
         let directory = tempfile::tempdir().unwrap();
         let engine = open(directory.path());
         put(&engine, Table::Records, 0..100, "first");
         engine.flush().unwrap();
-        // All of it is in the cache now, and more in a memtable.
+        // All rows are now cached. Add more to a memtable.
         engine.scan(Table::Records, &[], &[0xff; 5], 1_000).unwrap();
         put(&engine, Table::Records, 100..110, "second");
         assert!(verify(&engine).unwrap() > 10_000);
@@ -148,7 +147,7 @@ mod tests {
         assert_eq!(
             read_all(&engine, Table::Records).unwrap(),
             110,
-            "the store itself reads it from its cache, and sees nothing"
+            "cached reads do not detect the flip"
         );
         let found = verify(&engine).unwrap_err();
         assert!(
@@ -159,10 +158,10 @@ mod tests {
         verify(&engine).unwrap();
     }
 
-    /// Rows that are there, that newer ones hide, and that were removed, one by one and as a range. In tables without
-    /// filters: one that does not check out is not used by RocksDB, and so misleads nobody.
+    /// Covers live rows, overwritten rows, point deletes and range deletes. Uses tables without filters: RocksDB
+    /// ignores a corrupt filter, so that does no harm.
     #[test]
-    fn flips_are_found_wherever_they_are() {
+    fn verify_detects_bit_flips_in_live_and_deleted_rows() {
         const FOOTER: u64 = 53;
         let directory = tempfile::tempdir().unwrap();
         let engine = open(directory.path());
@@ -194,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_gone_is_found() {
+    fn verify_detects_missing_file() {
         let directory = tempfile::tempdir().unwrap();
         let engine = open(directory.path());
         put(&engine, Table::Records, 0..10, "first");
@@ -205,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_broken_off() {
+    fn verify_stops_if_visitor_breaks() {
         let directory = tempfile::tempdir().unwrap();
         let engine = open(directory.path());
         put(&engine, Table::Records, 0..100, "first");
@@ -223,9 +222,9 @@ mod tests {
         assert_eq!(visited, 5);
     }
 
-    /// Files come and go beneath it, and nothing is taken for damage.
+    /// Files that are created and deleted during verification must not be reported as corruption.
     #[test]
-    fn flushes_and_compactions_do_not_disturb_it() {
+    fn verify_tolerates_concurrent_flushes_and_compactions() {
         let directory = tempfile::tempdir().unwrap();
         let engine = open(directory.path());
         let ended = AtomicBool::new(false);

@@ -1,4 +1,4 @@
-//! When a node asks for votes, and when it may give its own.
+//! Decides when a node campaigns and when it may grant a vote.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,30 +18,30 @@ use crate::consensus::timing::Timing;
 use crate::state::health::{Soundness, unfit_to_lead};
 use crate::types::{StoredMembership, TypeConfig};
 
-/// Between two looks at whether a node that may not campaign now may do so.
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
+/// Poll interval while the node is not allowed to campaign.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A node that is unfit to lead skips this many elections, and then campaigns all the same: it may be the only one that can
-/// win.
+/// Number of elections that a node skips if it is unfit to lead. It then campaigns anyway, because it may be the only
+/// node that can win.
 const UNFIT_WAITS: u32 = 3;
 
-/// What decides whether this node campaigns.
+/// Starts this node's election campaigns.
 pub(crate) struct Campaign {
     pub raft: Raft,
     pub soundness: Soundness,
     pub recovery: Arc<Recovery>,
     pub timing: Arc<Timing>,
-    pub heard: Arc<Heard>,
+    pub leader_contact: Arc<LeaderContact>,
 }
 
-/// When a leader was heard from last, and when this node voted. openraft goes on naming a leader that is gone until another
-/// node campaigns.
-pub(crate) struct Heard {
+/// Tracks the last contact with a leader and this node's last vote. openraft keeps reporting a dead leader until
+/// another node campaigns.
+pub(crate) struct LeaderContact {
     times: Mutex<Times>,
     /// Held while this node votes or campaigns.
     ///
-    /// A leader that reads by its lease counts on every follower that has answered it. So a message that arrives between the
-    /// look at the last one and the vote has to be handled after the vote, which refuses it.
+    /// A leader that serves lease reads relies on every follower that has acknowledged it. So a message that arrives
+    /// between the last-contact check and the vote must be handled after the vote, which rejects it.
     ballot: tokio::sync::Mutex<()>,
 }
 
@@ -52,8 +52,8 @@ struct Times {
     voted: Option<Instant>,
 }
 
-impl Heard {
-    /// Nothing was heard yet.
+impl LeaderContact {
+    /// Starts with no leader contact and no vote.
     pub(crate) fn new() -> Self {
         let times = Times {
             began: Instant::now(),
@@ -66,34 +66,35 @@ impl Heard {
         }
     }
 
-    /// Notes that a leader was heard from, or that this node itself leads a majority.
+    /// Records contact with a leader, or that this node leads a majority itself.
     pub(crate) fn note(&self) {
         self.times.lock().leader = Some(Instant::now());
     }
 
-    /// Notes that this node voted for a candidate, perhaps itself, which gets its time to win.
+    /// Records a vote for a candidate, possibly this node. The candidate gets time to win.
     pub(crate) fn note_vote(&self) {
         self.times.lock().voted = Some(Instant::now());
     }
 
-    /// To be held from a look at [`Heard::is_loyal`] until openraft has the vote or the campaign that follows from it, and
-    /// while a message of a leader is noted.
+    /// Takes the vote lock. Hold it from checking [`LeaderContact::is_loyal`] until openraft has received the resulting vote or
+    /// campaign. Also hold it while recording a leader's message.
     pub(crate) async fn ballot(&self) -> tokio::sync::MutexGuard<'_, ()> {
         self.ballot.lock().await
     }
 
-    /// Time since a leader was heard from, or this node itself led a majority.
+    /// Returns the time since the last leader contact, or since this node last led a majority.
     pub(crate) fn silence(&self) -> Duration {
         let times = self.times.lock();
         times.leader.unwrap_or(times.began).elapsed()
     }
 
-    /// Returns whether a leader that was heard from may still count on this node.
+    /// Returns true if a leader's lease may still depend on this node.
     pub(crate) fn is_loyal(&self, loyalty: Duration) -> bool {
         self.times.lock().leader.is_some_and(|at| at.elapsed() < loyalty)
     }
 
-    /// The earliest time of the next campaign, without its random delay. `None`: at once, since this node is the only voter.
+    /// Returns the earliest start of the next campaign, without the random delay. `None` means immediately: this node
+    /// is the only voter.
     fn campaign_from(&self, timing: &Timing, is_alone: bool) -> Option<Instant> {
         let times = self.times.lock();
         let heard = times.leader.or((!is_alone).then_some(times.began));
@@ -109,11 +110,11 @@ impl Campaign {
             soundness,
             recovery,
             timing,
-            heard: Arc::new(Heard::new()),
+            leader_contact: Arc::new(LeaderContact::new()),
         }
     }
 
-    /// Campaigns whenever no leader was heard from for long enough, until the task is ended.
+    /// Campaigns whenever the leader has been silent for too long. Runs until the task is aborted.
     pub(crate) async fn run(self: Arc<Self>) {
         let mut standing = self.raft.server_metrics();
         let mut delay = self.timing.campaign_delay();
@@ -126,7 +127,7 @@ impl Campaign {
                 }
                 continue;
             };
-            let from = self.heard.campaign_from(&self.timing, others.is_empty());
+            let from = self.leader_contact.campaign_from(&self.timing, others.is_empty());
             let wait = from.map(|from| (from + delay).saturating_duration_since(Instant::now()));
             if let Some(wait) = wait.filter(|wait| !wait.is_zero()) {
                 sleep(wait).await;
@@ -134,25 +135,25 @@ impl Campaign {
                 self.begin().await;
                 delay = self.timing.campaign_delay();
             } else {
-                sleep(LOOK_AGAIN).await;
+                sleep(POLL_INTERVAL).await;
             }
         }
     }
 
-    /// Asks the others whether they would vote for this node, and for their votes if a majority would. A message of a leader
-    /// that comes before they have answered ends the campaign.
+    /// Runs a pre-vote, then a real vote if a majority agrees. A leader's message during the pre-vote cancels the
+    /// campaign.
     async fn begin(&self) {
-        let _ballot = self.heard.ballot().await;
-        if self.heard.is_loyal(self.timing.silence()) {
+        let _ballot = self.leader_contact.ballot().await;
+        if self.leader_contact.is_loyal(self.timing.silence()) {
             return;
         }
-        self.heard.note_vote();
+        self.leader_contact.note_vote();
         release_lease(&self.raft).await;
         // An error means that the node is stopping.
         self.raft.trigger().elect(true).await.ok();
     }
 
-    /// Returns true if this node may ask for votes. `others`: the other voters.
+    /// Returns true if this node may campaign. `others` are the other voters.
     fn may_campaign(&self, others: &[NodeId]) -> bool {
         let Soundness { own, health, publisher } = &self.soundness;
         let view = publisher.view();
@@ -163,13 +164,13 @@ impl Campaign {
         let patience = self.timing.election() * UNFIT_WAITS;
         !self.recovery.is_recovering()
             && self.soundness.corrupt().is_none()
-            && (!leaves_it || self.heard.silence() >= patience)
+            && (!leaves_it || self.leader_contact.silence() >= patience)
     }
 }
 
-/// The other voters; `None` if this node leads or has no vote.
+/// Returns the other voters, or `None` if this node is the leader or not a voter.
 ///
-/// A voter that is being removed counts until that is committed: it may be the only one that has the entry.
+/// A voter that is being removed counts until the removal is committed: it may be the only node that has the entry.
 fn others(metrics: &RaftServerMetrics<TypeConfig>) -> Option<Vec<NodeId>> {
     let votes_in = |members: &StoredMembership| members.membership().voter_ids().any(|id| id == metrics.id);
     let has_vote = votes_in(&metrics.membership_config) || votes_in(&metrics.committed_membership_config);
@@ -181,12 +182,12 @@ fn others(metrics: &RaftServerMetrics<TypeConfig>) -> Option<Vec<NodeId>> {
 }
 
 /// Ends the lease that openraft still grants the last leader. It is longer than any lease that this node promises, so
-/// callers have to check [`Heard::is_loyal`] first.
+/// callers have to check [`LeaderContact::is_loyal`] first.
 pub(crate) async fn release_lease(raft: &Raft) {
     let vote = raft.metrics().borrow_watched().vote;
     let leader = *vote.leader_id().node_id();
     if vote.committed && leader != *raft.node_id() {
-        // openraft's message for a leader that hands over: if another node is to take over, it only ends the lease.
+        // Uses openraft's leader transfer message. If the target is another node, it only ends the lease.
         let over = TransferLeaderRequest::<TypeConfig>::new(vote, leader, None);
         raft.handle_transfer_leader(over).await.ok();
     }

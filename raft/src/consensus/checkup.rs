@@ -1,4 +1,4 @@
-//! What one node asks of another to see whether it is well: its clock, its digest, its disk.
+//! Health checks between nodes: clock, state digest and disk.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,21 +16,21 @@ use crate::state::health::Soundness;
 
 pub use crate::net::message::Vitals;
 
-/// How long a node that is a little behind is given to come to the revision that is asked about.
+/// Time that a lagging node waits to reach the requested revision.
 const CATCH_UP_WITHIN: Duration = Duration::from_millis(300);
 
-/// What a node said of itself, and how its clock stands to the asking node's.
+/// A node's vitals, and its clock offset from the requesting node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Checkup {
-    /// What it said.
+    /// The node's report.
     pub vitals: Vitals,
-    /// How far its clock is ahead of the asking node's (behind: negative), in ms.
+    /// Clock offset from the requesting node, in ms. Positive if the node is ahead.
     pub offset_ms: i64,
-    /// By how much that may be wrong: half of the time on the way.
+    /// Maximum error of the offset: half the network round trip.
     pub uncertainty_ms: u64,
 }
 
-/// Examines this node, and asks others to examine themselves.
+/// Collects this node's vitals, and requests those of other nodes.
 pub(crate) struct Examiner {
     pub clock: Arc<dyn Clock>,
     pub raft: Raft,
@@ -62,7 +62,7 @@ impl Examiner {
         }
     }
 
-    /// Waits a moment for a revision to be applied.
+    /// Waits briefly for a revision to be applied.
     async fn reach(&self, revision: Revision) {
         let deadline = Instant::now() + CATCH_UP_WITHIN;
         let publisher = &self.soundness.publisher;
@@ -75,7 +75,7 @@ impl Examiner {
         }
     }
 
-    /// Asks a node for its vitals.
+    /// Requests a node's vitals.
     pub(crate) async fn ask(
         &self,
         pool: &Pool,
@@ -124,7 +124,7 @@ impl Examiner {
         };
         match conn.request(message, Vec::new(), deadline).await? {
             Message::CheckedUp(vitals) => Ok(vitals),
-            other => Err(NetError::Protocol(format!("unexpected answer {other:?}"))),
+            other => Err(NetError::Protocol(format!("unexpected response {other:?}"))),
         }
     }
 }
@@ -133,8 +133,8 @@ fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// How far the other clock is ahead, and by how much that may be wrong. The other read its clock when the request
-/// came, about half of the way there and back after it was sent (as in NTP, RFC 5905, section 8).
+/// Returns the other clock's offset and its maximum error. The other node read its clock about half a round trip after
+/// the request was sent (as in NTP, RFC 5905, section 8).
 fn offset(sent_wall_ms: u64, took_ms: u64, vitals: &Vitals) -> (i64, u64) {
     let way = took_ms.saturating_sub(vitals.held_ms);
     let arrived = i128::from(sent_wall_ms) + i128::from(way / 2);
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn the_way_counts_half_and_the_time_to_answer_does_not() {
+    fn offset_uses_half_round_trip_without_processing_time() {
         assert_eq!(offset(10_000, 40, &vitals(10_020, 0)), (0, 20));
         assert_eq!(offset(10_000, 340, &vitals(10_020, 300)), (0, 20));
         assert_eq!(offset(10_000, 40, &vitals(12_020, 0)), (2_000, 20));

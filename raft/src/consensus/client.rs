@@ -1,4 +1,4 @@
-//! openraft's view of the other nodes.
+//! Implements openraft's network traits.
 
 use std::future::Future;
 use std::io;
@@ -22,7 +22,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
 use crate::consensus::commit_notices::Appends;
 use crate::consensus::timing::Timing;
-use crate::net::conn::{Answer, Conn};
+use crate::net::conn::{PendingResponse, Conn};
 use crate::net::message::{AppendOutcome, Lane, Message, TransferOutcome};
 use crate::net::pool::Pool;
 use crate::net::{NetError, transfer};
@@ -34,7 +34,7 @@ use crate::types::{Endpoint, LogId, TypeConfig, Vote, VoteRow};
 type RpcError = RPCError<TypeConfig>;
 type AppendResult = StreamAppendResult<TypeConfig>;
 
-/// Makes clients.
+/// Creates a [`Client`] per node.
 #[derive(Clone)]
 pub(crate) struct Factory {
     pub pool: Pool,
@@ -67,18 +67,18 @@ impl RaftNetworkFactory<TypeConfig> for Factory {
     }
 }
 
-/// Speaks to one node.
+/// Sends Raft RPCs to one node.
 pub(crate) struct Client {
     pool: Pool,
     soundness: Soundness,
     timing: Arc<Timing>,
     node: u64,
     endpoint: Endpoint,
-    /// The lane that appends of this client take: heartbeats, on [`Lane::Control`], do not wait behind entries.
+    /// The lane for this client's appends. Heartbeats use [`Lane::Control`], so that they do not queue behind entries.
     appends: Lane,
 }
 
-/// Numbers append sessions over all clients of a process: several may share a connection.
+/// The next append session number. Process-wide, because several clients may share a connection.
 static SESSIONS: AtomicU64 = AtomicU64::new(1);
 
 impl Client {
@@ -93,16 +93,16 @@ impl Client {
             .await
     }
 
-    /// By when an answer has to be there. openraft's own bounds are not used: they cannot follow the round trips.
+    /// Returns the deadline for a response. openraft's own timeouts are not used, because they cannot adapt to round
+    /// trips.
     fn deadline(&self) -> Instant {
         Instant::now() + self.timing.answer()
     }
 
-    /// Sends a heartbeat until it is answered.
+    /// Repeats a heartbeat until the follower responds.
     ///
-    /// openraft has one heartbeat under way to a follower at a time, and its answer waits for the follower's disk. So that
-    /// the follower goes on hearing from its leader, the heartbeat is repeated at the configured interval. Any answer
-    /// confirms the first one.
+    /// openraft keeps one heartbeat in flight per follower, and the response waits for the follower's disk. Repeating
+    /// it at the configured interval keeps the follower from timing out. Any response acknowledges the first heartbeat.
     async fn heartbeat(&self, request: AppendEntriesRequest<TypeConfig>) -> Result<AppendResult, RpcError> {
         let deadline = self.deadline();
         let failed = |error| rpc_error(self.node, RPCTypes::AppendEntries, error);
@@ -142,7 +142,7 @@ impl Client {
     }
 }
 
-/// openraft's word for a failure to reach a node.
+/// Converts a network error to openraft's error type.
 pub(crate) fn rpc_error(target: u64, action: RPCTypes, error: NetError) -> RpcError {
     match error {
         NetError::Timeout => RPCError::Timeout(Timeout {
@@ -157,18 +157,18 @@ pub(crate) fn rpc_error(target: u64, action: RPCTypes, error: NetError) -> RpcEr
 }
 
 fn unexpected(answer: &Message) -> RpcError {
-    let error = NetError::Protocol(format!("unexpected answer {answer:?}"));
+    let error = NetError::Protocol(format!("unexpected response {answer:?}"));
     RPCError::Network(NetworkError::new(&error))
 }
 
-/// An append that was sent and not yet answered.
+/// An append that awaits its response.
 struct Sent {
     last: Option<LogId>,
-    answer: Result<Answer, NetError>,
+    answer: Result<PendingResponse, NetError>,
     deadline: Instant,
 }
 
-/// Sends requests as they come, never more than `room` ahead of their answers.
+/// Sends requests as they arrive. The capacity of `sent` limits the number in flight.
 async fn feed<S>(conn: Arc<Conn>, requests: S, session: u64, timing: Arc<Timing>, sent: mpsc::Sender<Sent>)
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin,
@@ -185,7 +185,7 @@ where
     }
 }
 
-/// Puts one append on its way.
+/// Sends one append without waiting for the response.
 async fn send(conn: &Conn, request: AppendEntriesRequest<TypeConfig>, session: u64, deadline: Instant) -> Sent {
     let last = request.entries.last().map(RaftEntry::log_id).or(request.prev_log_id);
     let rows = request.entries.into_iter().map(|mut entry| entry.row()).collect();
@@ -199,19 +199,19 @@ async fn send(conn: &Conn, request: AppendEntriesRequest<TypeConfig>, session: u
     Sent { last, answer, deadline }
 }
 
-/// The answer to one append, and whether the session goes on.
+/// Waits for an append's response. The flag is true if the session can continue.
 async fn outcome(conn: &Conn, node: u64, sent: Sent) -> (Result<AppendResult, RpcError>, bool) {
     let answered = match sent.answer {
         Ok(answer) => answer.wait(sent.deadline).await,
         Err(error) => Err(error),
     };
     if matches!(answered, Err(NetError::Timeout)) {
-        conn.close("an append was not answered in time");
+        conn.close("append timed out");
     }
     match answered {
         Ok(Message::Appended(AppendOutcome::Upto(upto))) => {
             let upto = upto.map(LogId::from);
-            // Less than was sent: what follows in this session does not fit any more.
+            // After a partial append, the session's later requests no longer match the follower's log.
             let whole = upto == sent.last;
             (Ok(Ok(upto)), whole)
         }
@@ -308,7 +308,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         if self.soundness.corrupt().is_some() {
-            let error = io::Error::other("the state of this node cannot be relied on, so no snapshot of it is sent");
+            let error = io::Error::other("cannot send a snapshot: this node's state is corrupt");
             return Err(StreamingError::Unreachable(Unreachable::new(&error)));
         }
         let link = self.pool.link(self.node, &self.endpoint, Lane::Snapshot);

@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::types::TypeConfig;
 
-/// The longest that a notice is delayed.
+/// Maximum delay of a notice.
 const DELAY_MAX: Duration = Duration::from_millis(2);
 
 type Request = AppendEntriesRequest<TypeConfig>;

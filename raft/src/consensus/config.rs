@@ -1,4 +1,4 @@
-//! Everything about consensus that can be set.
+//! Consensus settings.
 
 use std::time::Duration;
 
@@ -8,33 +8,31 @@ use crate::runtime::blocking::Threads;
 use crate::state::scrub;
 use crate::{log, net, state};
 
-/// Settings of a node's consensus. The defaults suit small machines that are busy with other
-/// things as well.
+/// A node's consensus settings. The defaults suit small, shared machines.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Between two heartbeats of a leader.
+    /// Interval between a leader's heartbeats.
     pub heartbeat_interval: Duration,
-    /// A follower asks for votes when it has not heard from a leader for `election_timeout_max`,
-    /// which is how long the leader's lease lasts, and then for a random time between this...
-    /// Round trips between distant nodes extend both: see [`timing`].
+    /// Lower bound of the random election delay. A follower campaigns after `election_timeout_max` (the leader's lease)
+    /// without leader contact, plus this delay. Round trips between distant nodes extend both: see [`timing`].
     pub election_timeout_min: Duration,
-    /// ...and this.
+    /// Upper bound of the random election delay, and the length of the leader's lease.
     pub election_timeout_max: Duration,
-    /// How linearizable reads are confirmed.
+    /// The method of confirming linearizable reads.
     pub reads: ReadMode,
-    /// Reads that may wait for the next round.
+    /// Maximum number of reads queued for the next confirmation round.
     pub reads_waiting: usize,
-    /// Entries after which the log may be cut: the state is flushed, and entries before it...
+    /// Number of entries after which the state is flushed, so that the log can be purged.
     pub snapshot_after_entries: u64,
-    /// ...except this many are removed, for followers that are a little behind...
+    /// Number of flushed entries that a purge keeps for slightly lagging followers.
     pub keep_entries: u64,
-    /// ...at least this many at a time.
+    /// Minimum number of entries per purge.
     pub purge_batch: u64,
     /// Bytes of the log that a cluster keeps while it is not active. It cuts the log at twice this size.
     pub passive_keep_bytes: u64,
-    /// Bytes that the log may reach while entries are kept for a node that is being rebuilt by snapshot.
+    /// Maximum log size, in bytes, while entries are kept for a node that is being rebuilt by snapshot.
     pub rebuild_log_bytes: u64,
-    /// Entries sent to a follower in one request.
+    /// Maximum number of entries per append request.
     pub append_entries: u64,
     /// Limits of the log store.
     pub log: log::Limits,
@@ -44,9 +42,9 @@ pub struct Config {
     pub net: net::Limits,
     /// Limits on proposals.
     pub proposals: propose::Limits,
-    /// How disk and memory are checked while the node runs.
+    /// Settings of the background check of disk and memory.
     pub scrub: scrub::Settings,
-    /// How threads are used.
+    /// The threading mode.
     pub threads: Threads,
 }
 
@@ -75,11 +73,11 @@ impl Default for Config {
 }
 
 impl Config {
-    /// As openraft has it.
+    /// Converts the settings to openraft's configuration.
     pub(crate) fn to_openraft(&self, cluster: &str) -> Result<openraft::Config, String> {
         let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        // openraft's own time-outs cannot change while it runs, so these are upper bounds: `lead` sends the heartbeats and
-        // steps down, `campaign` asks for votes, both by the time-outs of `timing`.
+        // openraft's timeouts are fixed at start, so these are only upper bounds. `lead` sends heartbeats and steps
+        // down, and `campaign` starts elections. Both use the adaptive timeouts of `timing`.
         let bound = timing::unconfirmed_after_max(self.election_timeout_max);
         openraft::Config {
             cluster_name: cluster.to_owned(),
@@ -94,12 +92,11 @@ impl Config {
             max_in_snapshot_log_to_keep: u64::MAX,
             max_payload_entries: self.append_entries,
             enable_pre_vote: Some(true),
-            // A follower whose disk was replaced is filled again by the leader it has. Safe
-            // because it neither votes nor campaigns until it has recovered.
+            // Lets the current leader rebuild a follower whose disk was replaced. This is safe because the follower
+            // neither votes nor campaigns until it has recovered.
             allow_log_reversion: Some(true),
-            // A leader that restarts must not go on in its old term: it may have lost entries that
-            // it had sent, and others had synced, before its own disk had; and its state may be
-            // behind what it acknowledged, which its read index would then be as well.
+            // A restarted leader must not resume its old term. It may have lost entries that followers synced before
+            // its own disk did. Its state, and so its read index, may also be behind what it acknowledged.
             enable_leader_restore: Some(false),
             backoff: "20ms 50ms 100ms ...500ms".into(),
             ..openraft::Config::default()

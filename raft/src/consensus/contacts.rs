@@ -1,7 +1,7 @@
-//! How the other members answer this node: round trips, and what they say of themselves.
+//! Probes the other members for reachability, round-trip time and vitals.
 //!
-//! Every node asks every other member for its vitals once a second, whether there is a leader or not. So each knows whom it
-//! reaches, and a node that the others refuse, because it was removed or its data is an old copy, learns why.
+//! Every node requests every other member's vitals once a second, with or without a leader. So each node knows which
+//! members it can reach. A node that was removed, or whose data is a stale copy, learns why the others reject it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -20,33 +20,33 @@ use crate::net::message::{Lane, Message, Vitals};
 use crate::net::pool::Pool;
 use crate::types::Endpoint;
 
-/// Between two questions to a member.
+/// Interval between probes of a member.
 const PERIOD: Duration = Duration::from_secs(1);
-/// Between two questions to a member that was not reached or has no vote: either may be over at any moment...
+/// Retry interval for a member that is unreachable or being rebuilt. Either state may end at any moment.
 const AGAIN_PERIOD: Duration = Duration::from_millis(200);
-/// ...and how often it is asked within one [`PERIOD`].
+/// Maximum number of probes of such a member per [`PERIOD`].
 const AGAIN_QUESTIONS: usize = 4;
-/// For an answer. The connection is given up without one: the network may have lost it.
+/// Probe timeout. On timeout the connection is closed, because the network may have dropped it.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
-/// A member that answered longer ago is silent.
+/// A member counts as silent if its last response is older than this.
 pub(crate) const SILENT_AFTER: Duration = Duration::from_millis(2_500);
-/// Round trips that are remembered of a member: a shorter one counts once it is in half of them.
+/// Number of round-trip samples per member. A shorter round trip takes effect once half the samples show it.
 const ROUND_TRIPS: usize = 7;
 
-/// One member, as this node reaches it.
+/// Probe results for one member.
 #[derive(Clone, Debug, Default)]
 struct Contact {
     voter: bool,
     answered: Option<Instant>,
     round_trips: VecDeque<Duration>,
-    /// Its last report of itself. `None` before the first.
+    /// The member's last report. `None` before the first.
     vitals: Option<Vitals>,
-    /// Why it was not reached the last time.
+    /// The error of the last probe, if it failed.
     error: Option<String>,
 }
 
 impl Contact {
-    /// Returns true if the member reported that it holds nothing of the mesh yet.
+    /// Returns true if the member reported that it has no mesh state yet.
     fn is_rebuilt(&self) -> bool {
         self.vitals.as_ref().is_some_and(|vitals| vitals.revision == 0)
     }
@@ -55,7 +55,8 @@ impl Contact {
         self.answered.is_some_and(|at| at.elapsed() <= SILENT_AFTER)
     }
 
-    /// The median, which a single slow answer does not move. Two slow answers in a row do: the distance may have grown.
+    /// Returns the median, which ignores a single slow response. Two consecutive slow responses raise the result,
+    /// because latency may have grown.
     fn round_trip(&self) -> Option<Duration> {
         let mut sorted: Vec<Duration> = self.round_trips.iter().copied().collect();
         sorted.sort_unstable();
@@ -64,13 +65,13 @@ impl Contact {
     }
 }
 
-/// The other members by node.
+/// Probe results by node id.
 #[derive(Debug, Default)]
 pub(crate) struct Contacts(Mutex<BTreeMap<u64, Contact>>);
 
 impl Contacts {
-    /// The round trip to the nearest majority of the voters. If too few answer, to the farthest that does; zero if none
-    /// was measured.
+    /// Returns the round trip to the nearest majority of voters. If too few respond, returns that of the farthest
+    /// responding voter. Zero if none was measured.
     pub(crate) fn round_trip(&self) -> Duration {
         let contacts = self.0.lock();
         let voters = || contacts.values().filter(|contact| contact.voter);
@@ -79,31 +80,31 @@ impl Contacts {
             .filter_map(Contact::round_trip)
             .collect();
         answering.sort_unstable();
-        // This node is one of the majority.
+        // This node is part of the majority.
         let others_needed = voters().count().div_ceil(2);
         let farthest = others_needed.min(answering.len()).checked_sub(1);
         farthest.map_or(Duration::ZERO, |at| answering[at])
     }
 
-    /// The median round trip to a member.
+    /// Returns the median round trip to a member.
     pub(crate) fn round_trip_to(&self, node: u64) -> Option<Duration> {
         self.0.lock().get(&node).and_then(Contact::round_trip)
     }
 
-    /// Time since a member last answered.
+    /// Returns the time since a member last responded.
     pub(crate) fn silence(&self, node: u64) -> Option<Duration> {
         self.0.lock().get(&node)?.answered.map(|at| at.elapsed())
     }
 
-    /// The members that answer.
+    /// Returns the members that respond.
     pub(crate) fn answering(&self) -> BTreeSet<u64> {
         let contacts = self.0.lock();
         let answering = contacts.iter().filter(|(_, contact)| contact.answers());
         answering.map(|(node, _)| *node).collect()
     }
 
-    /// The members that said that they hold nothing of the mesh yet, although this node does: they are being rebuilt, and have
-    /// no vote until then. `own`: the last revision that this node has applied.
+    /// Returns the members that report no mesh state while this node has some. They are being rebuilt and cannot vote
+    /// yet. `own` is this node's last applied revision.
     pub(crate) fn empty(&self, own: Revision) -> BTreeSet<u64> {
         if own == Revision(0) {
             return BTreeSet::new();
@@ -113,25 +114,26 @@ impl Contacts {
         empty.map(|(node, _)| *node).collect()
     }
 
-    /// Why a member is unfit to lead, by its own report. The text goes behind the member's name.
+    /// Returns why a member is unfit to lead, according to its own report. The text follows the member's name in a
+    /// message.
     pub(crate) fn unfit(&self, node: u64) -> Option<&'static str> {
         let contacts = self.0.lock();
         let vitals = contacts.get(&node)?.vitals.as_ref()?;
         match (&vitals.corrupt, vitals.short) {
-            (Some(_), _) => Some("cannot rely on its state"),
+            (Some(_), _) => Some("has a corrupt state"),
             (None, true) => Some("is short of disk space"),
             (None, false) => None,
         }
     }
 
-    /// Why a member was not reached, if it is silent.
+    /// Returns the last probe error of a silent member.
     pub(crate) fn error(&self, node: u64) -> Option<String> {
         let contacts = self.0.lock();
         let contact = contacts.get(&node).filter(|contact| !contact.answers())?;
         contact.error.clone()
     }
 
-    /// Asks the members until the task is ended.
+    /// Probes the members until the task is aborted.
     pub(crate) async fn run(self: Arc<Self>, own: NodeId, raft: Raft, pool: Pool) {
         let mut period = interval(PERIOD);
         period.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -152,7 +154,7 @@ impl Contacts {
         }
     }
 
-    /// The members of now. Others are forgotten.
+    /// Returns the other current members, and drops the results of former ones.
     fn members(&self, own: NodeId, raft: &Raft) -> Vec<(u64, Endpoint)> {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -168,7 +170,7 @@ impl Contacts {
         others
     }
 
-    /// Asks one member, and returns it.
+    /// Probes one member, and returns its id.
     async fn ask(&self, pool: &Pool, node: u64, endpoint: Endpoint) -> u64 {
         for _ in 0..AGAIN_QUESTIONS {
             self.ask_once(pool, node, &endpoint).await;
@@ -187,12 +189,12 @@ impl Contacts {
         let answer = match link.conn(deadline).await {
             Ok(conn) => {
                 let sent = Instant::now();
-                // No revision is waited for, so the answer comes at once. Every release understands it.
+                // Revision 0 needs no wait, so the response is immediate. Every release supports this request.
                 let answer = conn
                     .request(Message::Checkup { revision: 0 }, Vec::new(), deadline)
                     .await;
                 answer.map(|answer| (sent, Some(answer))).or_else(|error| match error {
-                    // A node that does not know this one as a member yet answers all the same.
+                    // An error response, from a node that does not know this member yet, still proves reachability.
                     NetError::Remote(_) => Ok((sent, None)),
                     error => Err(error),
                 })
@@ -256,7 +258,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_slow_answer_does_not_count_and_a_lasting_change_does() {
+    async fn round_trip_ignores_one_outlier_and_follows_lasting_change() {
         let median = |samples: &[u64]| contacts(&[samples]).round_trip_to(2).map(|time| time.as_millis());
         assert_eq!(median(&[2, 2, 900, 2, 2]), Some(2));
         assert_eq!(median(&[2, 2, 2, 2, 2, 200, 300]), Some(200));

@@ -1,7 +1,7 @@
-//! Staying the leader, and stepping down.
+//! Sends the leader's heartbeats, and steps down without a quorum.
 //!
-//! openraft gives a heartbeat up after its own heartbeat interval, and keeps a leader in office that no majority confirms.
-//! So this node sends its heartbeats itself, at the configured interval, and steps down by voting for another node.
+//! openraft abandons a heartbeat after its own heartbeat interval, and never deposes a leader that has lost its quorum.
+//! So this node sends heartbeats itself, at the configured interval, and steps down by voting for another node.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,13 +22,13 @@ use crate::runtime::safeguards::{Safeguard, Safeguards};
 use crate::state::publish::Publisher;
 use crate::types::{NUMBER_MAX, TypeConfig, Vote, log_id};
 
-/// For how long a node tells that it gave its leadership up.
-const TOLD_FOR: Duration = Duration::from_secs(600);
+/// Duration for which the status reports a step-down.
+const REPORTED_FOR: Duration = Duration::from_secs(600);
 
-/// A leader that keeps no other from being elected stays unconfirmed for so many times longer.
+/// Factor that extends the step-down timeout if the leader does not block another node's election.
 const PATIENCE: u32 = 5;
 
-/// A leadership that this node gave up.
+/// Time and reason of a step-down.
 #[derive(Clone, Debug)]
 pub(crate) struct Resignation {
     pub at: Instant,
@@ -43,16 +43,16 @@ pub(crate) struct Lead {
     pub timing: Arc<Timing>,
     pub safeguards: Arc<Safeguards>,
     pub publisher: Publisher,
-    /// The term in which leadership was offered to another node. openraft takes no proposal any more in that term.
+    /// The term in which this node started a leadership transfer. openraft accepts no more proposals in that term.
     offered_in: AtomicU64,
     resigned: Mutex<Option<Resignation>>,
 }
 
-/// This node's leadership at one moment.
-struct Office {
+/// A snapshot of this node's leader state.
+struct LeaderState {
     term: u64,
     voters: Vec<u64>,
-    /// Time since the last heartbeat that a majority answered was sent; `None` before the first.
+    /// Time since the last quorum-acknowledged heartbeat was sent. `None` before the first.
     unanswered: Option<Duration>,
 }
 
@@ -70,7 +70,7 @@ impl Lead {
         }
     }
 
-    fn office(&self) -> Option<Office> {
+    fn leadership(&self) -> Option<LeaderState> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         if metrics.state != ServerState::Leader {
@@ -81,103 +81,103 @@ impl Lead {
             [only] if *only == self.own.0 => Some(Duration::ZERO),
             _ => metrics.last_quorum_acked.map(|at| at.elapsed()),
         };
-        Some(Office {
+        Some(LeaderState {
             term: metrics.current_term,
             voters,
             unanswered,
         })
     }
 
-    /// Returns true if this node leads and no majority has confirmed it recently. Another leader may have been elected then,
-    /// and proposals to this node may never be committed.
+    /// Returns true if this node leads but no majority has confirmed it recently. Another leader may have been elected,
+    /// so proposals to this node may never commit.
     pub(crate) fn is_unconfirmed(&self) -> bool {
-        self.office().is_some_and(|office| !self.confirms(&office))
+        self.leadership().is_some_and(|leadership| !self.confirms(&leadership))
     }
 
-    fn confirms(&self, office: &Office) -> bool {
+    fn confirms(&self, leadership: &LeaderState) -> bool {
         let after = self.timing.unconfirmed_after();
-        office.unanswered.is_some_and(|since| since < after)
+        leadership.unanswered.is_some_and(|since| since < after)
     }
 
-    /// Notes that leadership was offered to another node.
+    /// Records the start of a leadership transfer.
     pub(crate) fn offered(&self) {
-        if let Some(office) = self.office() {
-            self.offered_in.store(office.term, Ordering::Relaxed);
+        if let Some(leadership) = self.leadership() {
+            self.offered_in.store(leadership.term, Ordering::Relaxed);
         }
     }
 
-    /// The last leadership that this node gave up, if that is not long ago.
+    /// Returns the last step-down, if it was recent.
     pub(crate) fn resignation(&self) -> Option<Resignation> {
         let resigned = self.resigned.lock().clone();
-        resigned.filter(|resigned| resigned.at.elapsed() < TOLD_FOR)
+        resigned.filter(|resigned| resigned.at.elapsed() < REPORTED_FOR)
     }
 
-    /// Sends heartbeats while this node leads, until the task is ended.
+    /// Sends heartbeats while this node leads. Runs until the task is aborted.
     pub(crate) async fn run(self: Arc<Self>) {
-        // Noted by this loop and not by the clock alone: after a stall of the process answers are read first.
+        // Tracked by this loop, not by the clock alone, so that pending responses are read first after a process stall.
         let mut unconfirmed: Option<(u64, Instant)> = None;
         loop {
             sleep(self.timing.heartbeat()).await;
-            let Some(office) = self.office() else {
+            let Some(leadership) = self.leadership() else {
                 unconfirmed = None;
                 continue;
             };
             self.raft.trigger().heartbeat().await.ok();
-            if self.confirms(&office) {
+            if self.confirms(&leadership) {
                 unconfirmed = None;
                 continue;
             }
             let since = match unconfirmed {
-                Some((term, since)) if term == office.term => since,
-                _ => unconfirmed.insert((office.term, Instant::now())).1,
+                Some((term, since)) if term == leadership.term => since,
+                _ => unconfirmed.insert((leadership.term, Instant::now())).1,
             };
-            if since.elapsed() >= self.patience(&office) && self.may_step_down(&office) {
-                let silence = office.unanswered.unwrap_or_else(|| since.elapsed());
-                self.step_down(&office, silence).await;
+            if since.elapsed() >= self.patience(&leadership) && self.may_step_down(&leadership) {
+                let silence = leadership.unanswered.unwrap_or_else(|| since.elapsed());
+                self.step_down(&leadership, silence).await;
                 unconfirmed = None;
             }
         }
     }
 
-    /// Returns true if this node offered its leadership to another one in this term. It commits nothing more in it then.
-    fn has_offered(&self, office: &Office) -> bool {
-        self.offered_in.load(Ordering::Relaxed) == office.term
+    /// Returns true if this node started a leadership transfer in this term. It then commits nothing more in the term.
+    fn has_offered(&self, leadership: &LeaderState) -> bool {
+        self.offered_in.load(Ordering::Relaxed) == leadership.term
     }
 
-    /// For how long this node stays the leader while no majority confirms it.
+    /// Returns how long this node remains leader without quorum confirmation.
     ///
-    /// Voters that answer it wait for it, so if they are too few it steps down soon. If none answers, the others are free to
-    /// elect a leader, or are just being restarted. If enough answer, their disks are slow or the distance has just grown, and
-    /// another leader would fare no better.
-    fn patience(&self, office: &Office) -> Duration {
+    /// Voters that respond stay loyal to it, so it steps down soon if they are too few. If none responds, the others
+    /// can elect a leader or are restarting. If enough respond, disks are slow or latency has just grown, and another
+    /// leader would do no better.
+    fn patience(&self, leadership: &LeaderState) -> Duration {
         let answering = self.contacts.answering();
-        let others = office.voters.iter().filter(|node| answering.contains(node)).count();
-        let is_in_the_way = (1..office.voters.len() / 2).contains(&others) || self.has_offered(office);
+        let others = leadership.voters.iter().filter(|node| answering.contains(node)).count();
+        let is_in_the_way = (1..leadership.voters.len() / 2).contains(&others) || self.has_offered(leadership);
         self.timing.step_down_after() * if is_in_the_way { 1 } else { PATIENCE }
     }
 
-    /// Returns true if stepping down may help. A voter that is being rebuilt has no vote until a leader has brought it up to
-    /// date: if the others cannot elect a leader without it, this node has to stay, or there would be none for good.
-    fn may_step_down(&self, office: &Office) -> bool {
+    /// Returns true if stepping down may help. A voter that is being rebuilt cannot vote until a leader has caught it
+    /// up. If an election needs that vote, this node must remain leader, or the cluster would never have one again.
+    fn may_step_down(&self, leadership: &LeaderState) -> bool {
         if !self.safeguards.has(Safeguard::StepDown) {
             return false;
         }
-        if self.has_offered(office) {
+        if self.has_offered(leadership) {
             return true;
         }
         let rebuilt = self.contacts.empty(self.publisher.view().position().revision);
-        let others = office.voters.iter().filter(|node| **node != self.own.0);
+        let others = leadership.voters.iter().filter(|node| **node != self.own.0);
         let can_vote = others.filter(|node| !rebuilt.contains(node)).count();
-        let is_rebuilt = office.voters.iter().any(|node| rebuilt.contains(node));
-        !is_rebuilt || can_vote > office.voters.len() / 2
+        let is_rebuilt = leadership.voters.iter().any(|node| rebuilt.contains(node));
+        !is_rebuilt || can_vote > leadership.voters.len() / 2
     }
 
-    /// Votes for another node in the next term. That node learns nothing of it: the vote counts only if it asks for it, and
-    /// its log is then compared as always.
-    async fn step_down(&self, office: &Office, silence: Duration) {
+    /// Steps down by voting for another node in the next term. That node is not notified. The vote counts only if the
+    /// node requests it, and its log is then compared as usual.
+    async fn step_down(&self, leadership: &LeaderState, silence: Duration) {
         let silence_ms = u64::try_from(silence.as_millis()).unwrap_or(u64::MAX);
         let answering = self.contacts.answering();
-        let others = office.voters.iter().filter(|node| **node != self.own.0);
+        let others = leadership.voters.iter().filter(|node| **node != self.own.0);
         let silent: Vec<u64> = others
             .clone()
             .copied()
@@ -192,7 +192,7 @@ impl Lead {
         };
         let reason = format!("no majority confirmed it for {silence_ms} ms ({why})");
         tracing::warn!(
-            term = office.term,
+            term = leadership.term,
             silence_ms,
             silent = listed(&silent),
             "this node steps down as leader: no majority confirms it"
@@ -202,10 +202,10 @@ impl Lead {
             reason,
         });
         let mut request = VoteRequest::<TypeConfig>::new(
-            Vote::new(office.term + 1, *heir),
-            Some(log_id(office.term + 1, NUMBER_MAX)),
+            Vote::new(leadership.term + 1, *heir),
+            Some(log_id(leadership.term + 1, NUMBER_MAX)),
         );
-        // Its own lease does not bind a leader that steps down.
+        // Bypasses this leader's own lease.
         request.leadership_transfer = true;
         match self.raft.vote(request).await {
             Ok(answer) if answer.vote_granted => {}

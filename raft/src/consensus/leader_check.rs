@@ -1,7 +1,7 @@
 //! Checks that the leader which this node follows can serve.
 //!
-//! A follower hears the heartbeats of a leader, and not whether a majority answers them. So it asks the leader for a read
-//! index once a second, as a linearizable read does.
+//! A follower receives the leader's heartbeats, but cannot see if a majority acknowledges them. So it requests a read
+//! index from the leader once a second, as a linearizable read does.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,18 +11,18 @@ use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-use crate::consensus::campaign::Heard;
+use crate::consensus::campaign::LeaderContact;
 use crate::consensus::raft::Raft;
 use crate::consensus::reads::Reads;
 use crate::consensus::timing::Timing;
 use crate::error::Error;
 
-/// Between an answer and the next question.
+/// Pause between a response and the next check.
 const PERIOD: Duration = Duration::from_secs(1);
-/// A leader that has refused for less may have been busy, or only just elected.
+/// Duration of errors after which a leader counts as failing. Shorter failures may be due to load or a recent election.
 const FAILS_AFTER: Duration = Duration::from_secs(5);
 
-/// Since when a leader has answered with errors only.
+/// A leader's unbroken run of errors.
 #[derive(Debug)]
 struct Failing {
     leader: u64,
@@ -35,7 +35,7 @@ struct Failing {
 pub(crate) struct LeaderCheck(Mutex<Option<Failing>>);
 
 impl LeaderCheck {
-    /// The leader that has not served for a while, and its last error.
+    /// Returns the leader and its last error, if it has been failing for [`FAILS_AFTER`].
     pub(crate) fn failing(&self) -> Option<(u64, String)> {
         let failing = self.0.lock();
         let failing = failing
@@ -44,14 +44,15 @@ impl LeaderCheck {
         Some((failing.leader, failing.error.clone()))
     }
 
-    /// Asks the leader until the task is ended. One that is not heard from is not asked: that says nothing of a majority.
-    pub(crate) async fn run(self: Arc<Self>, raft: Raft, reads: Reads, heard: Arc<Heard>, timing: Arc<Timing>) {
+    /// Checks the leader until the task is aborted. Skips a silent leader, because silence proves nothing about its
+    /// quorum.
+    pub(crate) async fn run(self: Arc<Self>, raft: Raft, reads: Reads, leader_contact: Arc<LeaderContact>, timing: Arc<Timing>) {
         loop {
             sleep(PERIOD).await;
             let leader = {
                 let metrics = raft.metrics();
                 let metrics = metrics.borrow_watched();
-                let hears = heard.silence() <= timing.unconfirmed_after();
+                let hears = leader_contact.silence() <= timing.unconfirmed_after();
                 metrics
                     .current_leader
                     .filter(|_| hears && metrics.state != ServerState::Leader)
@@ -70,7 +71,7 @@ impl LeaderCheck {
     fn note(&self, outcome: Result<(), (u64, Error)>) {
         let mut failing = self.0.lock();
         match outcome {
-            // A queue that is full says nothing of the leader.
+            // A full local queue is not the leader's fault.
             Ok(()) | Err((_, Error::Overloaded { .. })) => *failing = None,
             Err((leader, error)) => {
                 let before = failing.take().filter(|failing| failing.leader == leader);
@@ -89,7 +90,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn leader_fails_only_after_errors_without_any_answer() {
+    async fn leader_is_failing_only_after_unbroken_errors() {
         let check = LeaderCheck::default();
         let refused = |leader| Err((leader, Error::unavailable("no majority")));
         check.note(refused(1));

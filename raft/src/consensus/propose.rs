@@ -28,17 +28,17 @@ use crate::net::pool::Pool;
 use crate::state::publish::Publisher;
 use crate::types::{Command, CommittedLeaderId, TypeConfig};
 
-/// Between two attempts at a proposal that a lapsed lease holds up.
+/// Retry interval for a proposal that an expired leader lease has blocked.
 const LEASE_PAUSE: Duration = Duration::from_millis(20);
 
 /// Limits on proposals.
 #[derive(Clone, Debug)]
 pub struct Limits {
-    /// Proposals on their way at once.
+    /// Maximum number of proposals in flight.
     pub in_flight: usize,
-    /// Bytes of the proposals on their way at once.
+    /// Maximum total bytes of the proposals in flight.
     pub in_flight_bytes: usize,
-    /// Bytes of one encoded entry.
+    /// Maximum bytes of one encoded entry.
     pub entry_bytes: usize,
 }
 
@@ -62,7 +62,7 @@ pub struct Committed {
 }
 
 impl Committed {
-    /// All of the revision it got, rejections included. `None` for entries that get none.
+    /// Returns the recorded unit, which rejected commands also have. `None` for entries that get no revision.
     pub fn unit(&self) -> Option<&Arc<Recorded>> {
         match &self.answer {
             Answer::Recorded(unit) => Some(unit),
@@ -76,12 +76,12 @@ impl Committed {
     }
 }
 
-/// A proposal that was committed by way of the leader.
+/// A proposal that was committed after forwarding to the leader.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Carried {
+pub struct ForwardedProposal {
     /// Its log index. This node has applied it.
     pub log_index: u64,
-    /// The revision it got, if any: [`View::unit`](crate::View::unit) says what came of it.
+    /// Its revision, if any. [`View::unit`](crate::View::unit) returns the outcome.
     pub revision: Option<Revision>,
     /// `NotActive` or `HandingOver`, if it got no revision for one of these reasons.
     pub refused: Option<Rejection>,
@@ -141,10 +141,10 @@ impl Proposer {
         self.limits.in_flight.saturating_sub(self.room.available_permits())
     }
 
-    /// The leader's clocks now.
+    /// Returns the leader's current mesh time and wall time.
     ///
     /// # Errors
-    /// This node does not lead.
+    /// This node is not the leader.
     pub(crate) fn stamp(&self) -> Result<Stamp, Error> {
         let term = match self.raft.as_leader() {
             Ok(leader) => leader.term(),
@@ -170,15 +170,15 @@ impl Proposer {
         Ok(Stamp { mesh_time_ms, wall_ms })
     }
 
-    /// Starts mesh time where the last leader's ended, as soon as this node leads: time in which
-    /// nobody proposes anything counts as well.
+    /// Resumes mesh time from the previous leader as soon as this node leads, so that time without proposals also
+    /// counts.
     pub(crate) fn take_over_clock(&self) {
-        // Not leading any more is not this caller's concern.
+        // Losing leadership is not an error here.
         self.stamp().ok();
     }
 
-    /// Proposes an entry that has no times yet, here or, if another node leads, there.
-    pub(crate) async fn carry(&self, pool: &Pool, entry: Entry, deadline: Instant) -> Result<Carried, Error> {
+    /// Proposes an unstamped entry, forwarding it if another node is the leader.
+    pub(crate) async fn carry(&self, pool: &Pool, entry: Entry, deadline: Instant) -> Result<ForwardedProposal, Error> {
         let (leader, endpoint) = match leader_of(&self.raft) {
             Some((leader, _)) if leader == self.own.0 => return self.carried(entry, deadline).await,
             Some((leader, Some(endpoint))) => (leader, endpoint),
@@ -202,25 +202,25 @@ impl Proposer {
             .request(Message::Propose { patience_ms }, vec![bytes.into()], deadline)
             .await;
         match answer {
-            Ok(Message::Proposed { log_index, revision }) => Ok(Carried {
+            Ok(Message::Proposed { log_index, revision }) => Ok(ForwardedProposal {
                 log_index,
                 revision: revision.map(Revision),
                 refused: None,
             }),
-            Ok(Message::Rejected { rejection }) => Ok(Carried {
+            Ok(Message::Rejected { rejection }) => Ok(ForwardedProposal {
                 log_index: 0,
                 revision: None,
                 refused: Some(*rejection),
             }),
             Ok(Message::NotProposed { reason }) => Err(Error::unavailable(reason)),
-            Ok(other) => Err(unknown(format!("the leader answered {other:?}"))),
+            Ok(other) => Err(unknown(format!("unexpected response from the leader: {other:?}"))),
             Err(NetError::Timeout) => Err(Error::DeadlineExceeded { maybe_applied: true }),
             Err(error) => Err(unknown(error.to_string())),
         }
     }
 
-    /// Proposes an entry that another node carried here, or that has no times yet.
-    pub(crate) async fn carried(&self, entry: Entry, deadline: Instant) -> Result<Carried, Error> {
+    /// Stamps and proposes an entry, which another node may have forwarded.
+    pub(crate) async fn carried(&self, entry: Entry, deadline: Instant) -> Result<ForwardedProposal, Error> {
         let committed = match entry {
             Entry::Command(proposal) => {
                 let Proposal {
@@ -251,7 +251,7 @@ impl Proposer {
             }
             _ => None,
         };
-        Ok(Carried {
+        Ok(ForwardedProposal {
             log_index: committed.log_index,
             revision,
             refused,
@@ -281,8 +281,8 @@ impl Proposer {
         let give_up = deadline.min(Instant::now() + self.timing.election());
         loop {
             let outcome = self.write(bytes.clone(), deadline).await;
-            // Refused before it was appended, because the lease lapsed for a moment: a late heartbeat on a busy machine is
-            // no news for a client.
+            // Retries if the lease expired briefly and the entry was not appended. A late heartbeat on a busy machine
+            // should not fail the client's request.
             let lapsed = matches!(
                 &outcome,
                 Err(Error::Unavailable {
@@ -308,7 +308,7 @@ impl Proposer {
                     answer,
                 }),
                 None => Err(Error::Unavailable {
-                    reason: "the entry was applied without an answer".into(),
+                    reason: "the entry was applied without a result".into(),
                     maybe_applied: true,
                 }),
             },
@@ -339,11 +339,11 @@ impl Proposer {
         }
     }
 
-    /// As [`Proposer::failed`], for callers outside.
+    /// Converts an openraft error like [`Proposer::failed`], and fills in the leader if known.
     pub(crate) fn explain(&self, error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> Error {
         let error = self.failed(error);
         match (&error, leader_of(&self.raft)) {
-            // openraft does not always know the address of the leader it names.
+            // openraft does not always know the leader's address.
             (Error::NotLeader { leader: None }, Some((node, Some(endpoint)))) if node != self.own.0 => {
                 Error::NotLeader {
                     leader: Some(Leader {
@@ -357,10 +357,10 @@ impl Proposer {
     }
 }
 
-/// Why the members stay as they are.
+/// Converts the error of a rejected membership change.
 fn unchanged(error: &ChangeMembershipError<CommittedLeaderId, u64>) -> Error {
     let (refusal, measure) = match error {
-        // A leader that was only just elected; a moment later it can.
+        // The leader was just elected. A retry will succeed shortly.
         ChangeMembershipError::UncommittedLeaderLog(_) => return Error::unavailable(error.to_string()),
         ChangeMembershipError::InProgress(_) => (
             MembershipRefusal::ChangeUnderWay,

@@ -16,12 +16,12 @@ use crate::state::rebuild::Receiver;
 use crate::state::shared::Shared;
 use crate::types::TypeConfig;
 
-/// The log is looked at at most this often...
+/// Minimum interval between purge checks.
 const PERIOD_MIN: Duration = Duration::from_millis(100);
-/// ...and at least this often.
+/// Maximum interval between purge checks.
 const PERIOD_MAX: Duration = Duration::from_secs(1);
 
-/// A node that has installed a snapshot and does not answer for so long has to begin anew.
+/// The log is no longer kept for a node that has installed a snapshot and then stays silent for this long.
 const GONE_AFTER: Duration = Duration::from_secs(60);
 
 /// Purges this node's log.
@@ -34,7 +34,7 @@ pub(crate) struct Purger {
 }
 
 impl Purger {
-    /// Runs until the task is ended.
+    /// Runs until the task is aborted.
     pub(crate) async fn run(self) {
         let mut metrics = self.raft.metrics();
         let mut next = 0;
@@ -69,7 +69,7 @@ impl Purger {
         Some(self.log.start_of_last(keep)?.min(view.applied_index()?))
     }
 
-    /// The last entry that may be removed now, if it is worth it.
+    /// Returns the last entry to purge now, or `None` if too few entries qualify.
     fn upto(&self, metrics: &RaftMetrics<TypeConfig>, end_by_size: Option<u64>) -> Option<u64> {
         // The snapshot of a node that has just started may be ahead of what is flushed.
         let flushed = metrics.snapshot?.index.min(self.state.durable()?.index);
@@ -84,7 +84,8 @@ impl Purger {
         purge_upto(end, purged, kept_after, batch)
     }
 
-    /// Progress of a node that has installed a snapshot. Without it, entries before `end` would be removed.
+    /// Returns the progress of a node that has installed a snapshot. `end` is the first entry that would otherwise be
+    /// kept.
     fn receiver(&self, metrics: &RaftMetrics<TypeConfig>, node: u64, end: u64) -> Receiver {
         let heard = metrics.heartbeat.as_ref().and_then(|h| h.get(&node)).copied().flatten();
         let is_there = metrics.state == ServerState::Leader
@@ -106,7 +107,7 @@ impl Purger {
         }
     }
 
-    /// Why the entries after `after` cannot be kept any longer, if so.
+    /// Returns the reason if the entries after `after` can no longer be kept.
     fn excess(&self, after: u64) -> Option<String> {
         let (bytes, limit) = (self.log.bytes_since(after + 1), self.config.rebuild_log_bytes);
         if bytes > limit {
@@ -118,14 +119,15 @@ impl Purger {
         let disk = self.health.disk()?;
         (disk.free_bytes < disk.mark_bytes.saturating_mul(2)).then(|| {
             format!(
-                "the disk has {} bytes left, and no mutations are taken below {}",
+                "the disk has {} bytes left, and mutations are rejected below {}",
                 disk.free_bytes, disk.mark_bytes
             )
         })
     }
 }
 
-/// The last entry to remove of those from `purged` to `end`, but for those after `kept_after`; at least `batch` at a time.
+/// Returns the last entry to purge from `purged..end`, sparing those after `kept_after`. `None` if that is fewer than
+/// `batch` entries.
 fn purge_upto(end: u64, purged: u64, kept_after: Option<u64>, batch: u64) -> Option<u64> {
     let end = kept_after.map_or(end, |after| end.min(after + 1));
     (end >= purged.saturating_add(batch.max(1))).then(|| end - 1)
@@ -136,7 +138,7 @@ mod tests {
     use super::purge_upto;
 
     #[test]
-    fn a_batch_of_entries_is_purged_but_for_what_is_kept() {
+    fn purge_removes_full_batches_and_spares_kept_entries() {
         assert_eq!(purge_upto(80, 0, None, 10), Some(79));
         assert_eq!(purge_upto(80, 70, None, 10), Some(79));
         assert_eq!(purge_upto(80, 71, None, 10), None, "less than a batch");

@@ -1,8 +1,7 @@
-//! Read indexes: from which log index on does a read see everything acknowledged before it?
+//! Read indexes: the log index that a read must wait for to see all previously acknowledged writes.
 //!
-//! Only the leader knows, and only after a majority has confirmed that it still leads. One such
-//! round answers every read that was waiting when it began; those that come while it is under way
-//! share the next.
+//! Only the leader can provide one, after a majority has confirmed its leadership. One confirmation round serves all
+//! reads that were waiting at its start. Reads that arrive during a round share the next.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,14 +22,14 @@ use crate::net::NetError;
 use crate::net::message::{Lane, Message};
 use crate::net::pool::Pool;
 
-/// How reads are confirmed.
+/// The method of confirming reads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Hash)]
 pub enum ReadMode {
-    /// A round to a majority for every batch of reads. Assumes nothing of clocks.
+    /// One quorum round per batch of reads. Makes no assumption about clocks.
     #[default]
     ReadIndex,
-    /// The leader's lease, where it is fresh: no round. Assumes that while the lease lasts no two
-    /// nodes' clocks drift apart by more than half of the least election timeout.
+    /// Skips the round while the leader's lease is valid. Assumes that during a lease no two clocks drift apart by more
+    /// than half the minimum election timeout.
     Lease,
 }
 
@@ -42,14 +41,14 @@ type Waiter<T = u64> = oneshot::Sender<Result<T, Error>>;
 /// A read index, or the reason why the leader may not serve the mesh.
 pub(crate) type ActiveIndex = Result<u64, Rejection>;
 
-/// Asks for read indexes. Cloning shares the rounds.
+/// Requests read indexes. Clones share the rounds.
 #[derive(Clone)]
 pub(crate) struct Reads {
-    /// Reads of this node, wherever the leader is.
+    /// Local reads, which are forwarded if another node is the leader.
     anywhere: mpsc::Sender<Waiter>,
-    /// Reads of other nodes, which ask this one as the leader.
+    /// Reads that this node serves as the leader.
     here: mpsc::Sender<Waiter>,
-    /// Whoever has to know that this node leads, whatever its clock says of its lease.
+    /// Leadership confirmations, which never rely on the lease.
     confirmed: mpsc::Sender<Waiter>,
     /// Reads of this node that also need the leader's right to serve the mesh.
     active: mpsc::Sender<Waiter<ActiveIndex>>,
@@ -57,7 +56,7 @@ pub(crate) struct Reads {
 }
 
 impl Reads {
-    /// The reads of a node, and the loops that have to be run for them.
+    /// Returns the handle, and the loops that must run to serve it.
     pub(crate) fn new(
         raft: Raft,
         pool: Pool,
@@ -77,7 +76,7 @@ impl Reads {
         };
         let rounds_here = rounds_of(leads(mode), here_queue).boxed();
         let rounds_confirmed = rounds_of(leads(ReadMode::ReadIndex), confirmed_queue).boxed();
-        // Without leases the two are the same, and share their rounds.
+        // Without lease reads, both queues behave alike and share their rounds.
         let confirmed = match mode {
             ReadMode::ReadIndex => here.clone(),
             ReadMode::Lease => confirmed,
@@ -108,12 +107,12 @@ impl Reads {
         (reads, [rounds_here, rounds_confirmed, rounds_anywhere.boxed()])
     }
 
-    /// The read index, asking the leader wherever it is.
+    /// Returns the read index, from the local or a remote leader.
     pub(crate) async fn index(&self, deadline: Instant) -> Result<u64, Error> {
         ask(&self.anywhere, deadline).await
     }
 
-    /// The read index, if a majority confirms in a round that begins after the call that this node is the leader.
+    /// Returns the read index if a majority confirms this node's leadership in a round that starts after the call.
     pub(crate) async fn index_confirmed(&self, deadline: Instant) -> Result<u64, Error> {
         ask(&self.confirmed, deadline).await
     }
@@ -128,7 +127,7 @@ impl Reads {
         self.lease.admit_read(self.index_here(deadline).await?, deadline).await
     }
 
-    /// The read index, if this node is the leader.
+    /// Returns the read index if this node is the leader.
     pub(crate) async fn index_here(&self, deadline: Instant) -> Result<u64, Error> {
         ask(&self.here, deadline).await
     }
@@ -152,7 +151,7 @@ async fn ask<T>(queue: &mpsc::Sender<Waiter<T>>, deadline: Instant) -> Result<T,
     }
 }
 
-/// One round after the other, each for all who wait when it begins.
+/// Runs rounds one at a time. Each serves all reads that wait at its start.
 async fn rounds<T: Clone, F, R>(mut queue: mpsc::Receiver<Waiter<T>>, timing: Arc<Timing>, round: F)
 where
     F: Fn(Instant) -> R + Send,
@@ -174,7 +173,7 @@ where
     }
 }
 
-/// The rounds of a leader.
+/// Runs the leader's rounds.
 fn rounds_of(leader: Leader, queue: mpsc::Receiver<Waiter>) -> impl Future<Output = ()> + Send {
     rounds(queue, leader.timing.clone(), move |deadline| {
         let leader = leader.clone();
@@ -196,14 +195,15 @@ impl Leader {
         {
             return Ok(index);
         }
-        // A lease that has lapsed fails at once, and says nothing about who leads.
+        // An expired lease fails immediately, although this node may still be the leader.
         match timeout_at(deadline, self.confirm(ReadPolicy::ReadIndex.into())).await {
             Ok(outcome) => outcome,
             Err(_) => Err(Error::unavailable("no majority confirmed the leader in time")),
         }
     }
 
-    /// A read that needs no round if a majority confirmed the leader within the lease that every follower grants.
+    /// Returns the option for a lease read. It needs no round if a majority confirmed the leader within the lease that
+    /// every follower grants.
     fn by_lease(&self) -> LinearizerOption {
         LinearizerOption::new(Some(self.timing.lease()), false).with_wait_timeout(Duration::ZERO)
     }
@@ -263,18 +263,18 @@ impl Follower {
             conn.request(message.clone(), Vec::new(), deadline).await
         };
         let answer = match ask_leader().await {
-            // A connection ends when certificates are replaced, among other reasons. To ask again changes nothing.
+            // Connections can close for benign reasons, such as certificate rotation. The request is safe to retry.
             Err(NetError::Lost(_)) => ask_leader().await,
             answer => answer,
         };
         match answer {
             Ok(answer) => Ok(Some(answer)),
             Err(NetError::Timeout) => Err(Error::unavailable("the leader does not answer")),
-            Err(error) => Err(Error::unavailable(format!("the leader: {error}"))),
+            Err(error) => Err(Error::unavailable(format!("cannot get a read index from the leader: {error}"))),
         }
     }
 }
 
 fn unexpected(answer: &Message) -> Error {
-    Error::unavailable(format!("the leader answered {answer:?}"))
+    Error::unavailable(format!("unexpected response from the leader: {answer:?}"))
 }

@@ -1,14 +1,12 @@
-//! What a node may not do until it knows again what it once knew.
+//! Keeps a restarted or wiped node from voting until that is safe.
 //!
-//! A vote is a promise about the log: that it holds everything the voter ever acknowledged. A node
-//! whose log store is new cannot know whether it acknowledged anything in an earlier life, so a
-//! synced row says that it has not recovered, and while it does, the node neither votes nor asks
-//! for votes. It has recovered once it has applied everything that was acknowledged anywhere when
-//! it came up. The forming of a cluster is the one exception: there is nothing to have known.
+//! A vote promises that the voter's log holds everything it ever acknowledged. A node with a new log store cannot know
+//! if it acknowledged entries before losing its disk. A synced row therefore marks it as recovering, and it neither
+//! votes nor campaigns. Recovery ends once it has applied everything that the cluster had acknowledged at its start.
+//! Forming a new cluster is the only exception, because nothing was acknowledged before.
 //!
-//! A vote is a promise about time as well: not to help another leader while one that this node
-//! has heard from may count on its lease. A restart forgets when that was, so a node with a log
-//! does not vote until a lease that began just before it went down is over.
+//! A follower also promises not to elect another leader while the current leader's lease may depend on it. A restart
+//! loses the time of the last contact. So a node with a log does not vote for one full lease after its start.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,18 +27,18 @@ use crate::net::life::OwnLife;
 use crate::runtime::blocking::Threads;
 use crate::state::publish::Publisher;
 
-/// Key in [`Table::LogMeta`] of the row that is there until the node has recovered.
+/// Key in [`Table::LogMeta`] of the row that exists until the node has recovered.
 pub(crate) const KEY: &[u8] = b"recovering";
 
-/// Between two attempts to learn what was acknowledged.
+/// Retry interval for requesting the read index.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// The row under [`KEY`].
+/// Returns the row stored under [`KEY`].
 pub(crate) fn marker() -> Bytes {
     seal(vec![1])
 }
 
-/// Whether this node may vote, and campaign.
+/// Decides if this node may vote and campaign.
 pub(crate) struct Recovery {
     log: Arc<dyn Engine>,
     threads: Threads,
@@ -48,12 +46,12 @@ pub(crate) struct Recovery {
     recovering: AtomicBool,
     own: NodeId,
     life: Arc<OwnLife>,
-    /// Leases granted before this process began are over from here on.
+    /// The time at which all leases granted before this process started have expired.
     leases_over: Instant,
 }
 
 impl Recovery {
-    /// Reads where the node stands. `lease`: for how long a leader may count on a follower.
+    /// Reads the recovery marker. `lease` is the time for which a leader may rely on a follower.
     pub(crate) fn new(
         log: Arc<dyn Engine>,
         threads: Threads,
@@ -78,19 +76,20 @@ impl Recovery {
         self.recovering.load(Ordering::Acquire)
     }
 
-    /// What this node tells others of its data directory.
+    /// Returns the data directory's life, which this node reports to others.
     pub(crate) fn life(&self) -> &Arc<OwnLife> {
         &self.life
     }
 
-    /// Whether the cluster knows of this life, so that it is not taken for an old copy after the next start.
+    /// Returns true if the cluster's record accepts this life, so that the next start is not mistaken for a stale copy.
     fn is_known(&self, publisher: &Publisher) -> bool {
         let view = publisher.view();
         let facts = view.state().cluster.node(self.own);
         facts.is_none_or(|facts| facts.incarnation.followed_by(self.life.incarnation(), false).is_ok())
     }
 
-    /// Whether the cluster's state, as this node has it, names this very process. One that does not tell needs none.
+    /// Returns true if this node's copy of the cluster state records this process. Always true if the node reports no
+    /// life.
     pub(crate) fn is_introduced(&self, publisher: &Publisher) -> bool {
         let own = self.life.incarnation();
         let view = publisher.view();
@@ -98,9 +97,8 @@ impl Recovery {
         own.directory == 0 || facts.is_some_and(|facts| facts.incarnation == *own)
     }
 
-    /// What keeps this node from answering a request for its vote as Raft would; then it does not
-    /// grant it. `own` and `candidate` are the last log indexes; `handed_over`: the leader itself
-    /// asked the candidate to campaign.
+    /// Returns the reason if this node must deny a vote regardless of Raft's rules. `own` and `candidate` are the last
+    /// log indexes. `handed_over` is true if the leader asked the candidate to campaign.
     ///
     /// # Errors
     /// The disk failed.
@@ -112,20 +110,20 @@ impl Recovery {
         handed_over: bool,
     ) -> Result<Option<&'static str>, String> {
         if self.is_recovering() {
-            // A log of one entry, the first membership: a cluster is being formed.
+            // A log with only the first membership entry means that the cluster is being formed.
             let forming = own.is_none_or(|index| index == 0) && candidate == Some(0);
             if forming && !pre {
-                // From this vote on it has something to know, and knows it.
+                // The node's history starts with this vote, so there is nothing to recover.
                 self.finish().await?;
             }
-            return Ok((!forming).then_some("its log is new, and it does not hold yet what was acknowledged before"));
+            return Ok((!forming).then_some("its log is new and still lacks acknowledged entries"));
         }
-        // A node without a log has heard from no leader.
+        // A node without a log has had no leader.
         let free = own.is_none() || own == Some(0) || handed_over || Instant::now() >= self.leases_over;
-        Ok((!free).then_some("it was only just started, and a leader may still count on it"))
+        Ok((!free).then_some("it has just started, and a leader's lease may still depend on it"))
     }
 
-    /// Notes that the node has recovered, before anything is done in reliance on it.
+    /// Durably marks the node as recovered. Call it before acting as a recovered node.
     ///
     /// # Errors
     /// The disk failed.
@@ -149,13 +147,13 @@ impl Recovery {
     pub(crate) async fn run(self: Arc<Self>, raft: Raft, reads: Reads, publisher: Publisher) {
         let mut metrics = raft.metrics();
         while self.is_recovering() {
-            // At once when there is a leader to ask: until it has recovered, its vote is missing.
+            // Starts as soon as a leader is known, because the cluster lacks this node's vote until it has recovered.
             while metrics.borrow_watched().current_leader.is_none() {
                 if metrics.changed().await.is_err() {
                     return;
                 }
             }
-            // Whatever was acknowledged before this was asked is at or below the answer.
+            // The read index covers everything that was acknowledged before this request.
             let index = reads.index(Instant::now() + Duration::from_secs(5)).await;
             if let Ok(index) = index {
                 let mut applied = publisher.applied();

@@ -1,8 +1,8 @@
-//! Completes a change of the voters that nobody completes any more.
+//! Completes abandoned voter changes.
 //!
-//! A change takes two steps: to both sets of voters, then to the new one alone. Who asked for it may have given up
-//! waiting for the first, or the leader that took it may have died in between; then majorities of both sets would be
-//! needed until somebody changes the members again.
+//! A change commits the joint configuration, then the new voters alone. The caller may time out after the first step,
+//! or the leader may die between the steps. Without this task, the cluster would need majorities of both sets until the
+//! next membership change.
 
 use std::time::Duration;
 
@@ -13,13 +13,13 @@ use tokio::time::{sleep, timeout};
 use crate::consensus::raft::Raft;
 use crate::types::LogId;
 
-/// A change that stands after its first step for this long has been left: the second follows at once otherwise.
+/// A joint configuration counts as abandoned after this long. Normally the second step follows immediately.
 const LEFT_AFTER: Duration = Duration::from_secs(2);
 
-/// For the second step to be committed, before it is looked again.
+/// Timeout for committing the second step.
 const WITHIN: Duration = Duration::from_secs(10);
 
-/// Runs until the task is ended. Does something on the leader only.
+/// Runs until the task is aborted. Acts only on the leader.
 pub(crate) async fn run(raft: Raft) {
     let mut seen = None;
     loop {
@@ -29,18 +29,18 @@ pub(crate) async fn run(raft: Raft) {
             seen = found;
             continue;
         }
-        // Nobody is added; the step alone. A voter that is none any more stays as a learner: whether it was to be
-        // removed is for whoever asked to repeat.
+        // An empty change performs only the second step. A former voter stays as a learner: to remove it, the caller
+        // must repeat the request.
         let step = ChangeMembers::AddVoterIds(std::collections::BTreeSet::new());
         match timeout(WITHIN, raft.change_membership(step, true)).await {
-            Ok(Ok(_)) => tracing::info!("a change of voters that was left halfway is completed"),
-            Ok(Err(error)) => tracing::info!(%error, "a change of voters stays halfway"),
-            Err(_) => tracing::info!("a change of voters waits for its second step"),
+            Ok(Ok(_)) => tracing::info!("completed an abandoned voter change"),
+            Ok(Err(error)) => tracing::info!(%error, "cannot complete an abandoned voter change"),
+            Err(_) => tracing::info!("timed out completing an abandoned voter change"),
         }
     }
 }
 
-/// The entry of the first step, where this node leads and the step is committed.
+/// Returns the log id of the joint configuration if it is committed and this node is the leader.
 fn halfway(raft: &Raft) -> Option<LogId> {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();

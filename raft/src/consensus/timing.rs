@@ -1,11 +1,11 @@
-//! Time-outs of consensus: the configured ones, extended by the measured round trips.
+//! Consensus timeouts: the configured values, extended by the measured round trips.
 //!
-//! Between near nodes the configured values hold. Between distant ones a leader hears later that it is confirmed, and two
-//! candidates hear later of each other, so the time-outs grow with the round trip to the nearest majority.
+//! Nearby nodes use the configured values. Over long distances, acknowledgements and competing vote requests arrive
+//! later. So the timeouts grow with the round trip to the nearest majority.
 //!
-//! One value never changes with measurements: the [lease](Timing::lease). A leader that answers reads by its lease relies on
-//! followers that may measure something else, run an older release or have just restarted. Measurements only make a follower
-//! keep its promise for longer than that.
+//! The [lease](Timing::lease) never depends on measurements. A leader that serves lease reads relies on followers that
+//! may measure differently, run an older release or have just restarted. Measurements only make a follower keep its
+//! promise for longer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,7 +45,7 @@ impl Timing {
         }
     }
 
-    /// The round trip that time-outs allow for.
+    /// Returns the round trip that timeouts allow for.
     fn round_trip(&self) -> Duration {
         if !self.safeguards.has(Safeguard::LatencyTolerance) {
             return Duration::ZERO;
@@ -53,29 +53,29 @@ impl Timing {
         self.contacts.round_trip().min(ROUND_TRIP_MAX)
     }
 
-    /// Between two heartbeats of a leader.
+    /// Returns the interval between a leader's heartbeats.
     pub(crate) fn heartbeat(&self) -> Duration {
         self.configured.heartbeat_interval
     }
 
-    /// For how long a leader may rely on a heartbeat that a majority answered, counted from when it was sent.
+    /// Returns the leader's lease, counted from the send time of a quorum-acknowledged heartbeat.
     pub(crate) fn lease(&self) -> Duration {
         self.configured.election_timeout_max
     }
 
-    /// For how long a follower that heard from a leader votes for no other. Longer than the lease, since clocks differ, and
-    /// over before the first follower campaigns.
+    /// Returns how long a follower denies votes after leader contact. This is longer than the lease, to allow for clock
+    /// drift, and ends before the first follower campaigns.
     pub(crate) fn loyalty(&self) -> Duration {
         self.silence() + self.configured.election_timeout_min / 2
     }
 
-    /// For how long a leader may be silent before followers think of campaigning.
+    /// Returns how long a leader may be silent before followers start their campaign delay.
     pub(crate) fn silence(&self) -> Duration {
         self.lease() + self.round_trip()
     }
 
-    /// For how long a follower waits after [`Timing::silence`] before it campaigns. Random, so that two rarely do at once:
-    /// the later one has to hear of the earlier one first.
+    /// Returns a follower's delay between [`Timing::silence`] and its campaign. It is random, so that the earlier
+    /// candidate's request usually reaches the later one first.
     pub(crate) fn campaign_delay(&self) -> Duration {
         let Configured {
             election_timeout_min: min,
@@ -85,35 +85,35 @@ impl Timing {
         random(min, max + self.round_trip() * 4)
     }
 
-    /// How long a campaign takes: one round to ask whether it would succeed, and one for the votes.
+    /// Returns the duration of a campaign: one round for the pre-vote and one for the vote.
     pub(crate) fn campaign(&self) -> Duration {
         self.round_trip() * 2
     }
 
-    /// A leader counts as confirmed for this long after it sent a heartbeat that a majority answered. The next answer may
-    /// take two round trips: one heartbeat is under way to a follower at a time.
+    /// Returns how long a leader counts as confirmed after sending a quorum-acknowledged heartbeat. The next
+    /// acknowledgement may take two round trips, because only one heartbeat per follower is in flight.
     pub(crate) fn unconfirmed_after(&self) -> Duration {
         self.lease() + self.round_trip() * 3
     }
 
-    /// A leader steps down if it has been unconfirmed for this long.
+    /// Returns how long a leader stays unconfirmed before it steps down.
     pub(crate) fn step_down_after(&self) -> Duration {
         self.unconfirmed_after() * (STEP_DOWN_AFTER - 1)
     }
 
-    /// How long an election usually takes at the most, the dead leader's lease included.
+    /// Returns the usual upper bound of an election, including the dead leader's lease.
     pub(crate) fn election(&self) -> Duration {
         self.lease() * 2 + self.round_trip() * 8
     }
 
-    /// For an answer to a vote, a read index or an append.
+    /// Returns the timeout of a vote, read index or append request.
     pub(crate) fn answer(&self) -> Duration {
         self.configured
             .request_timeout
             .max(request_timeout_for(self.round_trip()))
     }
 
-    /// For a connection and the answer to a heartbeat.
+    /// Returns the timeout of a heartbeat, including the time to connect.
     pub(crate) fn heartbeat_answer(&self) -> Duration {
         match self.safeguards.has(Safeguard::LatencyTolerance) {
             true => self.answer() * 2,
@@ -122,28 +122,28 @@ impl Timing {
     }
 }
 
-/// The largest value that [`Timing::unconfirmed_after`] can take.
+/// Returns the maximum of [`Timing::unconfirmed_after`].
 pub(crate) fn unconfirmed_after_max(lease: Duration) -> Duration {
     lease + ROUND_TRIP_MAX * 3
 }
 
-/// The least `election_timeout_max` that carries a round trip without being extended, rounded up to 50 ms.
+/// Returns the minimum `election_timeout_max` that tolerates a round trip without being extended, rounded up to 50 ms.
 pub fn election_timeout_for(round_trip: Duration) -> Duration {
     let ms = u64::try_from(round_trip.as_millis()).unwrap_or(u64::MAX);
     Duration::from_millis(ms.saturating_mul(3).div_ceil(50).saturating_mul(50))
 }
 
-/// The least `request_timeout` that carries a round trip without being extended.
+/// Returns the minimum `request_timeout` that tolerates a round trip without being extended.
 pub fn request_timeout_for(round_trip: Duration) -> Duration {
     round_trip * 5
 }
 
-/// The least `connect_timeout` that carries a round trip: one each for TCP, TLS and the hello.
+/// Returns the minimum `connect_timeout` for a round trip: one each for TCP, TLS and the hello.
 pub fn connect_timeout_for(round_trip: Duration) -> Duration {
     round_trip * 3
 }
 
-/// A duration from `min` to `max`, drawn from the node's seed.
+/// Returns a random duration from `min` to `max`, derived from the node's seed.
 fn random(min: Duration, max: Duration) -> Duration {
     let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     let range = openraft::Config {

@@ -1,20 +1,20 @@
-//! The checksum that closes every stored value and every chunk: CRC-32 (ISO-HDLC), big-endian.
+//! The checksum at the end of every stored value and chunk: CRC-32 (ISO-HDLC), big-endian.
 
 use bytes::Bytes;
 
 const BYTES: usize = 4;
 
-/// `value` with its checksum behind it.
+/// Appends the checksum to `value`.
 pub(crate) fn seal(mut value: Vec<u8>) -> Bytes {
     let sum = crc32fast::hash(&value);
     value.extend_from_slice(&sum.to_be_bytes());
     value.into()
 }
 
-/// The value in front of its checksum.
+/// Verifies and strips the checksum.
 ///
 /// # Errors
-/// What is wrong, for people.
+/// A description of the mismatch or truncation.
 pub(crate) fn unseal(sealed: &Bytes) -> Result<Bytes, String> {
     let Some((value, sum)) = sealed.split_last_chunk::<BYTES>() else {
         return Err(format!("truncated: {} bytes, at least {BYTES} expected", sealed.len()));

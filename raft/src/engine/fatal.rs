@@ -1,4 +1,4 @@
-//! The one place where a node notes why it stops.
+//! Records why a node stops.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use crate::engine::EngineError;
 use crate::error::{Fatal, FatalKind};
 
-/// Set once, by whoever first finds that the node cannot go on.
+/// Holds the first fatal error of a node.
 #[derive(Clone, Debug)]
 pub(crate) struct FatalLatch {
     reason: Arc<watch::Sender<Option<Fatal>>>,
@@ -21,7 +21,7 @@ impl FatalLatch {
         }
     }
 
-    /// Notes a reason. Only the first counts: later ones are its consequences.
+    /// Records a fatal error. Later ones are ignored, because they are consequences of the first.
     pub(crate) fn set(&self, fatal: Fatal) {
         let first = self.reason.send_if_modified(|reason| {
             let first = reason.is_none();
@@ -35,23 +35,23 @@ impl FatalLatch {
         }
     }
 
-    /// Notes an engine's error.
+    /// Records an engine error as fatal.
     pub(crate) fn engine(&self, error: &EngineError) {
         self.set(error.to_fatal());
     }
 
-    /// The reason noted, if any.
+    /// Returns the recorded error, if any.
     pub(crate) fn get(&self) -> Option<Fatal> {
         self.reason.borrow().clone()
     }
 
-    /// Resolves when a reason is noted.
+    /// Resolves when an error is recorded.
     pub(crate) fn wait(&self) -> impl Future<Output = Fatal> + Send + 'static {
         let mut reason = self.reason.subscribe();
         async move {
             match reason.wait_for(Option::is_some).await.map(|reason| reason.clone()) {
                 Ok(Some(fatal)) => fatal,
-                // The latch is gone with the node: it was shut down.
+                // The latch was dropped, so the node was shut down.
                 Ok(None) | Err(_) => Fatal::new(FatalKind::Internal, "the node was shut down"),
             }
         }

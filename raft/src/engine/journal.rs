@@ -1,12 +1,13 @@
-//! The write-ahead journal of an engine as bytes: its records, and where a crash has torn it.
+//! Parses an engine's write-ahead journal, and finds where a crash has torn it.
 //!
-//! The format is that of LevelDB's log files: blocks of 32 KiB; in each, fragments of checksum (4 bytes), length (2), type
-//! (1) and payload. A record is one whole fragment, or a first one, middle ones and a last one. Each record is one batch: it
-//! begins with the sequence number of its first change (8 bytes) and the number of changes (4).
+//! The format is that of LevelDB's log files: blocks of 32 KiB that hold fragments. A fragment has a checksum (4
+//! bytes), length (2), type (1) and payload. A record is one full fragment, or a first one, middle ones and a last one.
+//! Each record is one batch, and starts with the sequence number of its first change (8 bytes) and the number of
+//! changes (4).
 //!
-//! Every record carries a [`mark`]: the last change that was durable when the record was written. So an intact record tells
-//! which of the records before it were acknowledged, and [`Examiner`] can tell the torn end of a journal, on which nothing
-//! relies, from damage to acknowledged changes.
+//! Every record carries a [`mark`]: the last change that was durable when the record was written. An intact record thus
+//! shows which earlier records were acknowledged. [`Examiner`] uses that to distinguish a harmless torn end from damage
+//! to acknowledged changes.
 
 mod edit;
 mod examine;
@@ -28,13 +29,13 @@ const LAST: u8 = 4;
 const MARK_VERSION: u8 = 1;
 /// Bytes of a mark.
 const MARK: usize = 9;
-/// How a batch announces data that is for the journal only, and the length of a mark.
+/// The batch tag for journal-only data, followed by the length of a mark.
 const MARK_TAG: [u8; 2] = [3, MARK as u8];
-/// The beginning of a record: sequence number, number of changes, and its mark.
+/// Size of a record's head: sequence number, number of changes, and mark.
 const HEAD: usize = 12 + MARK_TAG.len() + MARK;
 
-/// The mark of a record. It has to be the first thing in the batch, as data for the journal only. `durable`: the sequence
-/// number of the last change that is synced.
+/// Encodes a record's mark, which must be the first item of the batch, as journal-only data. `durable` is the sequence
+/// number of the last synced change.
 pub fn mark(durable: u64) -> [u8; MARK] {
     let mut mark = [MARK_VERSION; MARK];
     mark[1..].copy_from_slice(&durable.to_le_bytes());
@@ -49,12 +50,12 @@ struct Fragment<'a> {
     payload: &'a [u8],
 }
 
-/// A place where no intact record follows.
+/// The location of an incomplete or damaged record.
 #[derive(Debug)]
 struct Fault {
     /// Offset at which the incomplete record begins.
     start: usize,
-    /// The fragment that is damaged, as far as its header can be believed.
+    /// Extent of the damaged fragment, as far as its header can be trusted.
     at: usize,
     end: usize,
     /// True if the record ends with the file, or is missing altogether.
@@ -62,7 +63,8 @@ struct Fault {
     what: &'static str,
 }
 
-/// The fragment at `at`, or the first one of the next block if only padding is left. `None` at the end of the file.
+/// Parses the fragment at `at`, or the first one of the next block if only padding is left. Returns `None` at the end
+/// of the file.
 fn fragment(bytes: &[u8], at: usize) -> Result<Option<Fragment<'_>>, Fault> {
     let mut at = at;
     let mut block_end = (at / BLOCK + 1) * BLOCK;
@@ -88,10 +90,11 @@ fn fragment(bytes: &[u8], at: usize) -> Result<Option<Fragment<'_>>, Fault> {
     let sum = u32::from_le_bytes([c0, c1, c2, c3]);
     let (begin, end) = (at + HEADER, at + HEADER + usize::from(u16::from_le_bytes([l0, l1])));
     if !(FULL..=LAST).contains(&kind) {
-        return Err(fault(end, false, "a record of a type that is not written here"));
+        return Err(fault(end, false, "a record of an unknown type"));
     }
     let Some(payload) = bytes[..limit].get(begin..end) else {
-        // A cut file lacks the record's end. If all that is there matches the checksum, its length is wrong.
+        // A truncated file lacks the record's end. If the remaining bytes match the checksum, the length field is
+        // corrupt instead.
         let short = limit == bytes.len() && limit < block_end && checksum(kind, &bytes[begin..limit]) != sum;
         return Err(fault(limit, short, "a record that is longer than its block or file"));
     };
@@ -101,8 +104,8 @@ fn fragment(bytes: &[u8], at: usize) -> Result<Option<Fragment<'_>>, Fault> {
     Ok(Some(Fragment { at, end, kind, payload }))
 }
 
-/// The checksum in a fragment's header: CRC-32C of type and payload, masked so that a journal within a record is not
-/// mistaken for one.
+/// Returns a fragment's checksum: CRC-32C of type and payload. It is masked, so that journal bytes embedded in a record
+/// are not mistaken for fragments.
 fn checksum(kind: u8, payload: &[u8]) -> u32 {
     let crc = crc32c::crc32c_append(crc32c::crc32c(&[kind]), payload);
     crc.rotate_right(15).wrapping_add(0xa282_ead8)
@@ -138,13 +141,14 @@ impl Head {
         (self.first + u64::from(self.changes)).saturating_sub(1)
     }
 
-    /// The last change that was durable when this record was written. Without a mark: every one before it may have been.
+    /// Returns the last change that was durable when this record was written. Without a mark, assumes that all earlier
+    /// changes were.
     fn durable(&self) -> u64 {
         self.durable.unwrap_or_else(|| self.first.saturating_sub(1))
     }
 }
 
-/// A record that is whole.
+/// An intact record.
 struct Record {
     start: usize,
     end: usize,
@@ -152,7 +156,7 @@ struct Record {
     head: Vec<u8>,
 }
 
-/// The record that begins at `at`. `None` at the end of the file.
+/// Parses the record at `at`. Returns `None` at the end of the file.
 fn record(bytes: &[u8], at: usize) -> Result<Option<Record>, Fault> {
     let Some(first) = fragment(bytes, at)? else {
         return Ok(None);
@@ -167,7 +171,7 @@ fn record(bytes: &[u8], at: usize) -> Result<Option<Record>, Fault> {
                 at: next.at,
                 end: next.at,
                 short: false,
-                what: "a piece of a record that is out of its place",
+                what: "a record fragment that is out of order",
             });
         }
         begun = true;

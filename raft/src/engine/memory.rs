@@ -1,8 +1,7 @@
-//! A disk in memory: loses what was not synced when the power goes, fails on demand, and counts
-//! which of its faults really fired.
+//! An in-memory disk that loses unsynced writes on power loss, injects faults, and counts the faults that fired.
 //!
-//! A [`Disk`] is the device and outlives crashes; [`Disk::open`] gives an [`Engine`] on it. After
-//! a crash every engine opened before it answers with an error, as a dead process would.
+//! A [`Disk`] is the device and outlives crashes. [`Disk::open`] returns an [`Engine`] on it. After a crash, all
+//! engines opened earlier return errors.
 
 mod device;
 mod journal;
@@ -39,7 +38,7 @@ impl fmt::Debug for Disk {
 }
 
 impl Disk {
-    /// An empty disk.
+    /// Creates an empty disk.
     pub fn new(store: Store) -> Self {
         Self {
             store,
@@ -47,7 +46,7 @@ impl Disk {
         }
     }
 
-    /// An engine on it. Any number may be open at a time; they see the same content.
+    /// Opens an engine. Any number may be open at a time, and they see the same content.
     pub fn open(&self) -> Arc<dyn Engine> {
         let life = self.device.lock().life;
         Arc::new(Memory {
@@ -56,17 +55,16 @@ impl Disk {
         })
     }
 
-    /// The power goes: of what is not safe, the first `survivors(n)` of the `n` logged but
-    /// unsynced writes happen to have reached the disk; everything unlogged is gone.
+    /// Simulates a power loss. The first `survivors(n)` of the `n` logged but unsynced writes survive. All unlogged
+    /// writes are lost.
     pub fn power_loss(&self, survivors: impl FnOnce(usize) -> usize) -> Lost {
         let mut device = self.device.lock();
         let logged = device.pending_logged();
         device.restart(survivors(logged).min(logged))
     }
 
-    /// The power goes while the operating system writes: of the journal's bytes since the last sync, some pages or the end
-    /// never reach the disk, as `tear` decides. An engine then cuts the journal where it is torn.
-    /// A write that has not returned may have reached it in parts.
+    /// Simulates a power loss with torn writes. `tear` drops pages or the end of the journal's unsynced bytes, and the
+    /// journal is then truncated at the tear. A write in progress may be partly on disk.
     pub fn power_loss_torn(&self, tear: impl FnOnce(&mut Tail<'_>)) -> Lost {
         let mut device = self.device.lock();
         device.journal_under_way();
@@ -74,12 +72,12 @@ impl Disk {
         device.restart_torn()
     }
 
-    /// A planted bug: from now on a torn journal is taken for damage, and no engine opens on it.
+    /// Plants a bug: a torn journal is treated as corrupt, and the engine fails to open.
     pub fn refuse_torn(&self) {
         self.device.lock().journal.refuse_torn();
     }
 
-    /// Another disk with the content of this one, safe or not.
+    /// Returns a copy of this disk, including unsynced writes.
     pub fn fork(&self) -> Self {
         self.with(self.device.lock().clone())
     }
@@ -91,7 +89,7 @@ impl Disk {
         }
     }
 
-    /// From now on keeps this disk as it is after each write and each sync.
+    /// Starts recording a copy of this disk after each write and each sync.
     pub fn record(&self) {
         let mut device = self.device.lock();
         device.steps = None;
@@ -107,27 +105,27 @@ impl Disk {
             .collect()
     }
 
-    /// The process dies, the machine does not: logged writes stay, unlogged ones are gone.
+    /// Simulates a process crash: logged writes survive, unlogged ones are lost.
     pub fn process_death(&self) -> Lost {
         self.device.lock().restart(usize::MAX)
     }
 
-    /// The next `times` occasions for `fault` have it.
+    /// Injects `fault` into the next `times` operations that it applies to.
     pub fn inject(&self, fault: Fault, times: u64) {
         self.device.lock().inject(fault, times);
     }
 
-    /// How long a [`Fault::Slow`] write takes.
+    /// Sets the duration of a [`Fault::Slow`] write.
     pub fn set_delay(&self, delay: Duration) {
         self.device.lock().delay = delay;
     }
 
-    /// How often each fault really happened.
+    /// Returns how often a fault has fired.
     pub fn fired(&self, fault: Fault) -> u64 {
         self.device.lock().fired(fault)
     }
 
-    /// Writes that are not safe yet: what a power loss at this moment might take.
+    /// Returns the number of writes that a power loss could drop now.
     pub fn unsynced(&self) -> usize {
         self.device.lock().unsynced()
     }
@@ -142,7 +140,7 @@ impl Disk {
         self.device.lock().syncs
     }
 
-    /// An empty disk is put in its place, with the same faults.
+    /// Replaces the disk with an empty one, keeping the injected faults.
     pub fn replace(&self) {
         self.device.lock().replace();
     }
@@ -154,8 +152,7 @@ impl Disk {
         u64::try_from(rows.sum::<usize>()).unwrap_or(u64::MAX)
     }
 
-    /// Flips the lowest bit of byte `at` (counted modulo its length) of a stored value. `false`
-    /// if there is no such row or it is empty.
+    /// Flips the lowest bit of byte `at` (modulo the length) of a stored value. Returns false if the row is missing.
     pub fn flip(&self, table: Table, key: &[u8], at: usize) -> bool {
         self.edit(table, key, |value| {
             let length = value.len();
@@ -165,12 +162,12 @@ impl Disk {
         })
     }
 
-    /// Cuts a stored value to its first `keep` bytes. `false` if there is no such row.
+    /// Truncates a stored value to `keep` bytes. Returns false if the row is missing.
     pub fn truncate(&self, table: Table, key: &[u8], keep: usize) -> bool {
         self.edit(table, key, |value| value.truncate(keep))
     }
 
-    /// Removes a row behind the engine's back. `false` if there is no such row.
+    /// Removes a row, bypassing the engine. Returns false if the row is missing.
     pub fn lose(&self, table: Table, key: &[u8]) -> bool {
         let mut device = self.device.lock();
         let row = (table, key.to_vec());
@@ -179,7 +176,7 @@ impl Disk {
         found
     }
 
-    /// The keys of a table as a process would read them now.
+    /// Returns the currently readable keys of a table.
     pub fn keys(&self, table: Table) -> Vec<Vec<u8>> {
         let device = self.device.lock();
         device
@@ -190,7 +187,7 @@ impl Disk {
             .collect()
     }
 
-    /// A new disk with the content of a checkpoint, if there is one of that name.
+    /// Returns a new disk with the content of a checkpoint, if it exists.
     pub fn from_checkpoint(&self, at: &Path) -> Option<Self> {
         let rows = self.device.lock().checkpoints.get(at).cloned()?;
         Some(self.with(Device::holding(rows)))
@@ -365,7 +362,7 @@ mod tests {
         assert_eq!(read(&disk).as_deref(), Some(&b"b"[..]));
         assert!(
             engine.get(Table::Log, b"k").is_err(),
-            "an engine of the life before is dead"
+            "an engine opened before the crash fails"
         );
     }
 
@@ -433,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_fire_as_often_as_told() {
+    fn faults_fire_the_injected_number_of_times() {
         let disk = Disk::new(Store::Log);
         let engine = disk.open();
         disk.inject(Fault::NoSpace, 2);

@@ -42,7 +42,7 @@ impl Handle {
             return Err(error);
         }
         let state = format!(
-            "the change of the voters from {} to {} is begun but not confirmed",
+            "the change of the voters from {} to {} has started but is not confirmed",
             listed(&from),
             listed(&to)
         );

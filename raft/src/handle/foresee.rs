@@ -1,12 +1,10 @@
-//! Whether a change of the voters can be committed by those who answer now.
+//! Checks that the reachable voters can commit a voter change.
 //!
-//! Raft goes from the old voters to the new ones by way of both: from the moment at which the leader has appended the
-//! change, nothing at all is committed without a majority of each set, and the leader cannot take it back. A change that
-//! cannot be committed is therefore not just late. It stops every write until enough voters have come back, so it is
-//! refused before it is begun.
+//! Raft changes voters through a joint configuration. Once the leader has appended it, every commit needs a majority of
+//! both sets, and the change cannot be undone. A change without those majorities would block all writes until enough
+//! voters return. So it is rejected before it starts.
 //!
-//! Who answers is known from heartbeats that were sent after the change was asked for: one that was answered a moment
-//! before says nothing of a node that has died since.
+//! Only heartbeats sent after the request count, because a node may have died since an earlier one.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,25 +15,26 @@ use tokio::time::{Instant, sleep};
 use crate::error::{Error, MembershipRefusal, listed};
 use crate::handle::Handle;
 
-/// Between two looks at who answers.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+/// Poll interval for voter responses.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What is to become of the voters.
+/// A planned voter change.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Change {
-    /// One more votes.
+    /// Adds a voter.
     Add(NodeId),
-    /// One fewer; none fewer where it does not vote. `force`: also where nobody could be spared afterwards.
+    /// Removes a node, which may be a learner. `force` allows it even if the cluster could then tolerate no further
+    /// failure.
     Remove { node: NodeId, force: bool },
 }
 
 impl Handle {
-    /// Waits until enough voters have answered for a change to be committed, for as long as an election may take: a
-    /// leader that was only just elected has not heard of everybody yet, and a busy one hears late.
+    /// Waits until enough voters have responded to commit a change, for at most one election. A new leader has not
+    /// heard from all voters yet, and a busy one hears late.
     ///
     /// # Errors
-    /// [`Error::Membership`]: too few answer, or nobody would vote any more. Nothing was changed.
-    pub(super) async fn foresee(&self, change: Change, deadline: Instant) -> Result<(), Error> {
+    /// [`Error::Membership`] if too few voters respond, or none would remain. Nothing was changed.
+    pub(super) async fn check_quorum_after(&self, change: Change, deadline: Instant) -> Result<(), Error> {
         let asked = Instant::now();
         let give_up = deadline.min(asked + self.node.timing.election());
         loop {
@@ -47,19 +46,19 @@ impl Handle {
             let fresh = |since: Option<Duration>| since.is_some_and(|since| since <= waited);
             let answering = status.members.iter().filter(|member| fresh(member.last_contact));
             let answering = answering.map(|member| member.node.0).collect();
-            match judge(&self.voters(), &answering, change) {
+            match validate_change(&self.voters(), &answering, change) {
                 Err(Error::Membership {
                     refusal: MembershipRefusal::QuorumAtRisk,
                     ..
-                }) if Instant::now() + LOOK_AGAIN < give_up => sleep(LOOK_AGAIN).await,
+                }) if Instant::now() + POLL_INTERVAL < give_up => sleep(POLL_INTERVAL).await,
                 judged => return judged,
             }
         }
     }
 }
 
-/// Whether a change of the voters `now` can be committed by `answering`, and leaves a cluster that can be relied on.
-fn judge(now: &BTreeSet<u64>, answering: &BTreeSet<u64>, change: Change) -> Result<(), Error> {
+/// Checks that `answering` can commit a change to the voters `now`, and that the resulting cluster is safe to operate.
+fn validate_change(now: &BTreeSet<u64>, answering: &BTreeSet<u64>, change: Change) -> Result<(), Error> {
     let mut then = now.clone();
     let (what, spared) = match change {
         Change::Add(node) => {
@@ -75,7 +74,7 @@ fn judge(now: &BTreeSet<u64>, answering: &BTreeSet<u64>, change: Change) -> Resu
     if then.is_empty() {
         return Err(Error::membership(
             MembershipRefusal::LastVoter,
-            format!("{what} nobody would vote"),
+            format!("{what}, no voter would remain"),
             ("0 voters left", "1 voter left"),
         ));
     }
@@ -89,13 +88,13 @@ fn judge(now: &BTreeSet<u64>, answering: &BTreeSet<u64>, change: Change) -> Resu
         return at_risk(reason, now, needed(now));
     }
     if let Some(lack) = lacks(&then, answering) {
-        let reason = format!("{what} nothing could be committed, the change itself included: {lack}");
+        let reason = format!("{what}, nothing could be committed, not even the change itself: {lack}");
         return at_risk(reason, &then, needed(&then));
     }
     let silent: BTreeSet<u64> = then.difference(answering).copied().collect();
     if spared.is_some() && !silent.is_empty() && then.len() - silent.len() == needed(&then) {
         let reason = format!(
-            "{what} every voter that answers would be needed, since {} of the others does not: remove it first, or start it",
+            "{what}, the cluster could tolerate no further failure (no response: {}): remove or start the unreachable voters first",
             listed(&silent)
         );
         return at_risk(reason, &then, needed(&then) + 1);
@@ -107,15 +106,15 @@ fn needed(voters: &BTreeSet<u64>) -> usize {
     voters.len() / 2 + 1
 }
 
-/// What a set of voters lacks of a majority, in words.
+/// Describes the shortfall if a set of voters lacks a responding majority.
 fn lacks(voters: &BTreeSet<u64>, answering: &BTreeSet<u64>) -> Option<String> {
     let answer: BTreeSet<u64> = voters.intersection(answering).copied().collect();
     let silent: BTreeSet<u64> = voters.difference(answering).copied().collect();
     (answer.len() < needed(voters)).then(|| {
         format!(
-            "of the voters {} {} have to answer, and {} do. Node {} does not",
-            listed(voters),
+            "quorum needs {} of voters {}; only {} responded (no response: {})",
             needed(voters),
+            listed(voters),
             answer.len(),
             listed(&silent)
         )
@@ -129,7 +128,7 @@ mod tests {
 
     fn refused(now: &[u64], answering: &[u64], change: Change) -> Option<String> {
         let set = |nodes: &[u64]| nodes.iter().copied().collect();
-        match judge(&set(now), &set(answering), change) {
+        match validate_change(&set(now), &set(answering), change) {
             Ok(()) => None,
             Err(Error::Membership {
                 refusal,
@@ -164,7 +163,7 @@ mod tests {
             let said = refused(&[1, 2, 3], &[1, 2], change).unwrap();
             assert!(said.starts_with("QuorumAtRisk: Without node 2"), "{said}");
             assert!(
-                said.contains("voters 1, 3 2 have to answer, and 1 do. Node 3"),
+                said.contains("quorum needs 2 of voters 1, 3; only 1 responded (no response: 3)"),
                 "{said}"
             );
             assert!(said.ends_with("(1 voters answer; at least 2 of 2)"), "{said}");
@@ -172,19 +171,19 @@ mod tests {
         for change in [remove(4), force(4), Change::Add(NodeId(5))] {
             let said = refused(&[1, 2, 3, 4], &[1, 2, 5], change).unwrap();
             assert!(
-                said.starts_with("QuorumAtRisk: Nothing can be committed now") && said.contains("Node 3, 4 does"),
+                said.starts_with("QuorumAtRisk: Nothing can be committed now") && said.contains("no response: 3, 4"),
                 "{said}"
             );
         }
         for change in [remove(1), force(1)] {
             assert!(refused(&[1], &[1], change).unwrap().starts_with("LastVoter"));
         }
-        // A learner takes nothing with it.
+        // Removing a learner does not affect the quorum.
         assert_eq!(refused(&[1, 2, 3], &[1, 2], remove(9)), None);
     }
 
     #[test]
-    fn a_new_voter_that_does_not_answer_may_be_one_too_many() {
+    fn adding_unreachable_voter_is_rejected_if_it_breaks_quorum() {
         assert_eq!(refused(&[1, 2, 3], &[1, 2, 4], Change::Add(NodeId(4))), None);
         assert_eq!(refused(&[1], &[1, 2], Change::Add(NodeId(2))), None);
         let said = refused(&[1, 2, 3], &[1, 2], Change::Add(NodeId(4))).unwrap();
@@ -193,9 +192,9 @@ mod tests {
     }
 
     #[test]
-    fn the_living_do_not_go_before_the_dead_unless_forced() {
+    fn removing_live_voter_before_dead_one_requires_force() {
         let said = refused(&[1, 2, 3, 4], &[1, 2, 3], remove(3)).unwrap();
-        assert!(said.contains("since 4 of the others does not"), "{said}");
+        assert!(said.contains("no further failure (no response: 4)"), "{said}");
         assert!(said.ends_with("(2 voters answer; at least 3 of 3)"), "{said}");
         assert_eq!(refused(&[1, 2, 3, 4], &[1, 2, 3], force(3)), None);
         assert_eq!(refused(&[1, 2, 3, 4], &[1, 2, 3], remove(4)), None);

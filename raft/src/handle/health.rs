@@ -21,15 +21,15 @@ impl Handle {
         &self.node.soundness.health
     }
 
-    /// Why this node's state cannot be relied on, if so: then it must not be shown to anybody.
+    /// Returns the reason if this node's state is corrupt. The state must then not be served.
     pub fn corrupt(&self) -> Option<String> {
         self.node.soundness.corrupt()
     }
 
-    /// Asks a node, which may be this one, for its vitals. `revision`: about whose digest.
+    /// Requests the vitals of a node, which may be this one. `revision` selects the digest to report.
     ///
     /// # Errors
-    /// [`Error::Unavailable`] and [`Error::DeadlineExceeded`]: it does not answer.
+    /// [`Error::Unavailable`] or [`Error::DeadlineExceeded`] if the node does not respond.
     pub async fn checkup(&self, node: NodeId, revision: Revision, deadline: Instant) -> Result<Checkup, Error> {
         let asked = self.node.examiner.ask(&self.node.pool, node, revision, deadline);
         asked.await.map_err(|error| match error {
@@ -45,7 +45,7 @@ impl Handle {
             .map(async |(node, endpoint)| {
                 let link = self.node.pool.link(node.0, endpoint, Lane::Control);
                 let conn = link.conn(deadline).await.ok()?;
-                // Only members are told.
+                // Nodes report their vitals only to members.
                 let ask = Message::Checkup { revision: 0 };
                 match conn.request(ask, Vec::new(), deadline).await {
                     Ok(Message::CheckedUp(vitals)) if vitals.revision > 0 => Some(*node),

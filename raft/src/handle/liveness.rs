@@ -1,12 +1,11 @@
-//! Whether consensus moves at all.
+//! Liveness probe of the consensus tasks.
 
 use super::Handle;
 use crate::error::Error;
 
 impl Handle {
-    /// Resolves once the consensus core and then the task that applies entries have each taken a turn: what was
-    /// before it in their queues is done. Where one of them is stuck, on a disk that does not answer for example, this
-    /// does not resolve; whoever waits brings the deadline.
+    /// Resolves once the consensus core and then the apply task have processed everything queued before the call. Never
+    /// resolves if either is stuck, for example on a hung disk. The caller sets the deadline.
     ///
     /// # Errors
     /// This node has stopped, or is stopping.

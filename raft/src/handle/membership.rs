@@ -1,4 +1,4 @@
-//! Who is a member, who votes, and who leads.
+//! Membership changes and leadership transfer.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,29 +16,29 @@ use crate::net::join::{self, JoinError, JoinRequest};
 use crate::server::join::check_new;
 use crate::types::Endpoint;
 
-/// A change of members or leadership that somebody asks for.
+/// A requested membership or leadership change.
 #[derive(Clone, Debug)]
 pub enum MemberChange {
-    /// A node becomes a learner.
+    /// Adds a learner.
     Add(NodeId, Endpoint),
-    /// A learner becomes a voter.
+    /// Promotes a learner to voter.
     Promote(NodeId),
-    /// A node goes for good.
+    /// Removes a node permanently.
     Remove {
         /// The node.
         node: NodeId,
-        /// As of [`Handle::remove_node`].
+        /// See [`Handle::remove_node`].
         force: bool,
     },
-    /// Another leads: this one, or whoever has most of the log.
+    /// Transfers leadership to this node, or to the most caught-up voter.
     Transfer(Option<NodeId>),
 }
 
 impl Handle {
-    /// Looks at every rule that stands against a change, and does not make it. Leader only.
+    /// Validates a change without making it. Leader only.
     ///
     /// # Errors
-    /// What making it would be refused with.
+    /// The error that the real change would return.
     pub async fn check_change(&self, change: MemberChange, deadline: Instant) -> Result<(), Error> {
         self.check_running()?;
         self.check_leads()?;
@@ -46,7 +46,7 @@ impl Handle {
             MemberChange::Add(node, endpoint) => {
                 check_new(&self.node.raft, &self.node.publisher, node, &endpoint).map(|_| ())
             }
-            MemberChange::Promote(node) => self.foresee(Change::Add(node), deadline).await,
+            MemberChange::Promote(node) => self.check_quorum_after(Change::Add(node), deadline).await,
             MemberChange::Remove { node, force } => self.check_removal(node, force, deadline).await.map(|_| ()),
             MemberChange::Transfer(to) => self.successor(to, deadline).await.map(|_| ()),
         }
@@ -60,11 +60,11 @@ impl Handle {
         Err(Error::NotLeader { leader: status.leader })
     }
 
-    /// Adds a node that receives the log and does not vote. Leader only. Returns when the change
-    /// is committed, not when the node has caught up: [`Status`] shows its lag. May be repeated.
+    /// Adds a learner. Leader only, and idempotent. Returns once the change is committed, without waiting for the node
+    /// to catch up. [`Status`] shows its lag.
     ///
     /// # Errors
-    /// [`Error::Membership`]: it was removed for good, or there is a member with its id.
+    /// [`Error::Membership`] if the node was permanently removed, or another member has its id.
     pub async fn add_learner(&self, node: NodeId, endpoint: Endpoint, deadline: Instant) -> Result<(), Error> {
         self.check_running()?;
         self.check_leads()?;
@@ -75,12 +75,11 @@ impl Handle {
         self.change(change, true, deadline).await
     }
 
-    /// Asks the cluster to take this node in, as a token that was given for it says; goes from one member to the next
-    /// until the leader answers. May be repeated, also after a crash. Returns when this node is a member, not when it
-    /// has caught up.
+    /// Joins a cluster with a join token, trying one member after another until the leader responds. Safe to repeat,
+    /// also after a crash. Returns once this node is a member, without waiting for it to catch up.
     ///
     /// # Errors
-    /// The cluster refuses, or nobody answered in time.
+    /// The cluster rejected the request, or no leader responded in time.
     pub async fn join(&self, request: &JoinRequest, deadline: Instant) -> Result<(), JoinError> {
         join::ask(
             &self.node.pool,
@@ -92,13 +91,13 @@ impl Handle {
         .await
     }
 
-    /// Lets a member vote. Leader only. One that votes already stays as it is.
+    /// Promotes a member to voter. Leader only. Does nothing if it is already a voter.
     ///
     /// # Errors
-    /// [`Error::Membership`]: it is not a member, or too few voters answer for it to be committed.
+    /// [`Error::Membership`] if it is not a member, or too few voters respond to commit the change.
     pub async fn add_voter(&self, node: NodeId, deadline: Instant) -> Result<(), Error> {
         self.check_running()?;
-        self.foresee(Change::Add(node), deadline).await?;
+        self.check_quorum_after(Change::Add(node), deadline).await?;
         let change = ChangeMembers::AddVoterIds(BTreeSet::from([node.0]));
         self.change(change, true, deadline).await
     }
@@ -114,16 +113,17 @@ impl Handle {
             .await
     }
 
-    /// Takes a node out of the cluster for good: out of the membership, and onto the replicated
-    /// list of removed nodes, whose connections are refused. Leader only; a leader asked to remove
-    /// itself hands leadership over and answers [`Error::NotLeader`]. May be repeated.
+    /// Removes a node permanently: first from the membership, then adds it to the replicated list of removed nodes,
+    /// whose connections are refused. Leader only, and idempotent. A leader asked to remove itself transfers leadership
+    /// and returns [`Error::NotLeader`].
     ///
-    /// `force` takes it out also where each voter that stays and answers would be needed from then on, because another
-    /// does not answer. What could not be committed is refused all the same.
+    /// `force` allows the removal even if another voter is down and the quorum would then need every responding voter.
+    /// A change that could not be committed is still rejected.
     ///
     /// # Errors
-    /// [`Error::Membership`]: it is not a member, or the last voter, or too few voters answer: nothing was changed.
-    /// [`Error::Unavailable`] that may have been applied: a later step failed. The reason gives the state and the cure.
+    /// [`Error::Membership`] if it is not a member, is the last voter, or too few voters respond. Nothing was changed
+    /// then. [`Error::Unavailable`] with `maybe_applied` if a later step failed. Its reason gives the state and the
+    /// remedy.
     pub async fn remove_node(
         &self,
         node: NodeId,
@@ -137,10 +137,10 @@ impl Handle {
         let standing = self.check_removal(node, force, deadline).await?;
         let gone = BTreeSet::from([node.0]);
         let change = match standing {
-            Leaving::Gone => return Ok(()),
-            Leaving::Unlisted => return self.list_removed(node, actor, reason, deadline).await,
-            Leaving::Voter => ChangeMembers::RemoveVoters(gone),
-            Leaving::Learner => ChangeMembers::RemoveNodes(gone),
+            RemovalState::Gone => return Ok(()),
+            RemovalState::Unlisted => return self.list_removed(node, actor, reason, deadline).await,
+            RemovalState::Voter => ChangeMembers::RemoveVoters(gone),
+            RemovalState::Learner => ChangeMembers::RemoveNodes(gone),
         };
         if node == self.node() {
             self.transfer_leadership(None, deadline).await?;
@@ -150,26 +150,26 @@ impl Handle {
         self.list_removed(node, actor, reason, deadline).await
     }
 
-    /// What a node that is to be removed is now, where nothing stands against it.
-    async fn check_removal(&self, node: NodeId, force: bool, deadline: Instant) -> Result<Leaving, Error> {
+    /// Validates a removal, and returns the node's current membership state.
+    async fn check_removal(&self, node: NodeId, force: bool, deadline: Instant) -> Result<RemovalState, Error> {
         let status = self.status();
         let Some(member) = status.members.iter().find(|member| member.node == node) else {
             let view = self.view();
             let cluster = &view.state().cluster;
             if cluster.is_removed(node) {
-                return Ok(Leaving::Gone);
+                return Ok(RemovalState::Gone);
             }
             let known = cluster.node(node).is_some();
-            return known.then_some(Leaving::Unlisted).ok_or_else(|| no_member(node));
+            return known.then_some(RemovalState::Unlisted).ok_or_else(|| no_member(node));
         };
-        self.foresee(Change::Remove { node, force }, deadline).await?;
+        self.check_quorum_after(Change::Remove { node, force }, deadline).await?;
         Ok(match member.voter {
-            true => Leaving::Voter,
-            false => Leaving::Learner,
+            true => RemovalState::Voter,
+            false => RemovalState::Learner,
         })
     }
 
-    /// Puts a node that is out of the membership onto the list of removed ones.
+    /// Adds a former member to the list of removed nodes.
     async fn list_removed(&self, node: NodeId, actor: String, reason: String, deadline: Instant) -> Result<(), Error> {
         let stamp = Stamp::default();
         let command = cluster::Command::RemoveNode {
@@ -193,11 +193,12 @@ impl Handle {
         })
     }
 
-    /// Hands leadership to a voter, or to the most caught up one, rather to one without an alarm. Only a voter that can
-    /// lead at once gets it. Returns when another leads. Leader only.
+    /// Transfers leadership to `to`, or else to the most caught-up voter, preferring one without an alarm. The target
+    /// must be able to lead immediately. Returns once another node leads. Leader only.
     ///
     /// # Errors
-    /// [`Error::Membership`]: it is not a voter, has an alarm, is being rebuilt or lags; or there is no other.
+    /// [`Error::Membership`] if the target is not a voter, has an alarm, is being rebuilt or lags, or if no other voter
+    /// exists.
     pub async fn transfer_leadership(&self, to: Option<NodeId>, deadline: Instant) -> Result<(), Error> {
         self.check_running()?;
         let Some(target) = self.successor(to, deadline).await? else {
@@ -226,11 +227,11 @@ impl Handle {
     }
 }
 
-/// What a node that is to be removed is now.
-enum Leaving {
-    /// On the list of removed ones.
+/// The membership state of a node that is to be removed.
+enum RemovalState {
+    /// Already on the list of removed nodes.
     Gone,
-    /// Out of the membership by an attempt that got no further.
+    /// No longer a member, but not yet listed: an earlier attempt was interrupted.
     Unlisted,
     Voter,
     Learner,

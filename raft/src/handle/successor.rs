@@ -1,8 +1,8 @@
-//! Which voter can take over from this leader.
+//! Selects the target of a leadership transfer.
 //!
-//! From the moment at which a leader offers leadership to another node it commits nothing any more. So the other has to be
-//! able to lead at once: it answers, has nearly all of the log, and has a vote. A node that is being rebuilt has none. It
-//! counts for what this leader commits, and not in an election, so a majority of the voters has to have a vote as well.
+//! A leader commits nothing once it starts a transfer. So the target must be able to lead immediately: it responds, has
+//! nearly the whole log, and can vote. A node that is being rebuilt counts for commits but cannot vote. So a majority
+//! of the voters must also be able to vote.
 
 use std::time::Duration;
 
@@ -22,17 +22,17 @@ use crate::state::health::unfit_to_lead;
 use crate::status::{Member, Role, Status};
 use crate::types::VoteRow;
 
-/// Entries that a successor may lack. It gets them between the offer and its campaign.
+/// Maximum lag of a successor, in entries. It receives them between the start of the transfer and its campaign.
 const LAG_MAX: u64 = 4_096;
 
-/// Between two looks at whether a voter can take over.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+/// Poll interval while no voter can take over.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Handle {
-    /// The voter without an alarm that has most of the log and can lead at once. Leader only.
+    /// Returns the most caught-up voter that has no alarm and can lead immediately. Leader only.
     ///
     /// # Errors
-    /// Why each of the others cannot take over, in one line.
+    /// One line with the reason why each other voter cannot take over.
     pub async fn fit_successor(&self, deadline: Instant) -> Result<NodeId, String> {
         let status = self.status();
         let view = self.view();
@@ -57,8 +57,8 @@ impl Handle {
         Err(reasons.join(", "))
     }
 
-    /// The voter to hand leadership to; `None` if that is this node. Waits for a voter that was only just heard of, no longer
-    /// than an election takes.
+    /// Returns the transfer target, or `None` if that is this node. Waits up to one election for a voter to become
+    /// ready.
     pub(super) async fn successor(&self, to: Option<NodeId>, deadline: Instant) -> Result<Option<NodeId>, Error> {
         let give_up = deadline.min(Instant::now() + self.node.timing.election());
         loop {
@@ -81,22 +81,22 @@ impl Handle {
                 reasons.push(lack);
                 break;
             }
-            if Instant::now() + LOOK_AGAIN >= give_up {
-                let reason = format!("leadership stays where it is: {}", reasons.join(", "));
+            if Instant::now() + POLL_INTERVAL >= give_up {
+                let reason = format!("cannot transfer leadership: {}", reasons.join(", "));
                 let measure = ("0 voters that can lead at once", "1 voter that can");
                 return Err(Error::membership(MembershipRefusal::Other, reason, measure));
             }
-            sleep(LOOK_AGAIN).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// The voters that leadership may be offered to, the best first.
+    /// Returns the possible transfer targets, best first.
     fn eligible(&self, to: Option<NodeId>, status: &Status) -> Result<Vec<Member>, Error> {
         let view = self.view();
         let alarm = |node| unfit_to_lead(&view.state().cluster, node);
         if let Some((node, alarm)) = to.and_then(|node| Some((node, alarm(node)?))) {
             let word = alarm.word();
-            let reason = format!("node {node} has the alarm {word}, so it does not lead");
+            let reason = format!("node {node} has the alarm {word}, so it cannot lead");
             let measure = (format!("the alarm {word}"), "no alarm");
             return Err(Error::membership(MembershipRefusal::Other, reason, measure));
         }
@@ -112,7 +112,7 @@ impl Handle {
         }
     }
 
-    /// The other voters, those with most of the log first.
+    /// Returns the other voters, most caught-up first.
     fn candidates(&self, status: &Status) -> Vec<Member> {
         let others = status.members.iter().filter(|m| m.voter && m.node != self.node());
         let mut others: Vec<Member> = others.cloned().collect();
@@ -120,7 +120,7 @@ impl Handle {
         others
     }
 
-    /// Why a voter could not lead at once, if so. The text goes behind the voter's name.
+    /// Returns the reason if a voter cannot lead immediately. The text follows the voter's name in a message.
     async fn unready(&self, member: &Member, deadline: Instant) -> Option<String> {
         let node = &self.node;
         if !node.safeguards.has(Safeguard::ReadySuccessor) {
@@ -138,7 +138,7 @@ impl Handle {
             Some(_) => {}
         }
         if node.soundness.corrupt().is_some() {
-            // The others promise a corrupt node no vote, so nothing follows from the answer.
+            // Other nodes deny every pre-vote of a corrupt node, so the probe would prove nothing.
             return None;
         }
         match self
@@ -151,7 +151,7 @@ impl Handle {
         }
     }
 
-    /// Why no other node could be elected now, if so. Assumes that this node votes for it.
+    /// Returns the reason if no other node could be elected now. Assumes that this node votes for it.
     async fn lack_of_votes(&self, status: &Status, deadline: Instant) -> Option<String> {
         let node = &self.node;
         if !node.safeguards.has(Safeguard::ReadySuccessor) || node.soundness.corrupt().is_some() {
@@ -175,8 +175,8 @@ impl Handle {
         })
     }
 
-    /// Returns true if a node can vote. Asks by a pre-vote, which changes nothing there: a node without a vote does not report
-    /// its log.
+    /// Returns true if a node can vote. Probes with a pre-vote, which has no side effects. A node that cannot vote
+    /// omits its log id from the response.
     async fn has_vote(&self, member: &Member, deadline: Instant) -> Result<bool, NetError> {
         let endpoint = super::Endpoint {
             raft: member.raft.clone(),
@@ -196,7 +196,7 @@ impl Handle {
         let link = self.node.pool.link(member.node.0, &endpoint, Lane::Control);
         match link.conn(deadline).await?.request(ask, Vec::new(), deadline).await? {
             Message::Voted { last, .. } => Ok(last.is_some()),
-            other => Err(NetError::Protocol(format!("unexpected answer {other:?}"))),
+            other => Err(NetError::Protocol(format!("unexpected response {other:?}"))),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Removing a node, over and over.
+//! Tests that node removal is idempotent.
 
 mod halfway;
 mod later_steps;
@@ -17,13 +17,13 @@ fn soon() -> Instant {
     Instant::now() + Duration::from_secs(20)
 }
 
-/// Nodes 1 to `n`, all voters, each described as a node does for itself.
+/// Starts voters 1 to `n`, and records each node's facts as the node itself would.
 async fn cluster_of(n: u64) -> Vec<Handle> {
     let disks: Vec<Disks> = (0..n).map(|_| Disks::default()).collect();
     cluster_on(&Network::default(), &disks).await
 }
 
-/// The same, on a network and disks that are the test's own.
+/// Like [`cluster_of`], on the caller's network and disks.
 async fn cluster_on(network: &Network, disks: &[Disks]) -> Vec<Handle> {
     cluster_with(network, disks, config()).await
 }
@@ -72,7 +72,7 @@ async fn leader(nodes: &[Handle]) -> Handle {
         if let Some(leader) = nodes.iter().find(leads) {
             return leader.clone();
         }
-        assert!(Instant::now() < deadline, "nobody leads");
+        assert!(Instant::now() < deadline, "no leader");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -81,7 +81,7 @@ async fn remove(from: &Handle, node: NodeId, actor: &str) -> Result<(), Error> {
     from.remove_node(node, actor.into(), "old".into(), false, soon()).await
 }
 
-/// How long the cluster's own audit chain is, and who was removed, as everybody sees it.
+/// Checks that all nodes agree on the removal, and returns the length of the cluster's audit chain.
 async fn audited(nodes: &[Handle], removed: NodeId) -> u64 {
     let mut seen = BTreeSet::new();
     for node in nodes {
@@ -95,7 +95,7 @@ async fn audited(nodes: &[Handle], removed: NodeId) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_is_removed_once_however_often_it_is_asked() {
+async fn repeated_removal_is_applied_once() {
     let mut nodes = cluster_of(4).await;
     let first = leader(&nodes).await;
     let gone = nodes.iter().map(Handle::node).rfind(|n| *n != first.node()).unwrap();
@@ -114,7 +114,7 @@ async fn a_node_is_removed_once_however_often_it_is_asked() {
     first.transfer_leadership(None, soon()).await.unwrap();
     let second = leader(&nodes).await;
     assert_ne!(second.node(), first.node());
-    // It knows what the first one knew before it is asked for anything.
+    // The new leader first applies everything that the old one committed.
     second.read(Consistency::Linearizable, soon()).await.unwrap();
     remove(&second, gone, "dave").await.unwrap();
     assert_eq!(audited(&nodes, gone).await, before + 1, "by another leader");
@@ -129,12 +129,12 @@ async fn a_node_is_removed_once_however_often_it_is_asked() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removal_that_got_halfway_is_finished_by_whoever_leads() {
+async fn interrupted_removal_is_finished_by_next_leader() {
     let mut nodes = cluster_of(4).await;
     let first = leader(&nodes).await;
     let gone = nodes.iter().map(Handle::node).rfind(|n| *n != first.node()).unwrap();
     let before = first.view().state().cluster.audit_head().1;
-    // Out of the membership; then whoever asked gave up, and the leader went.
+    // The node leaves the membership. Then the caller gives up and the leader changes.
     let change = openraft::ChangeMembers::RemoveVoters(BTreeSet::from([gone.0]));
     first.node.raft.change_membership(change, false).await.unwrap();
     let at = nodes.iter().position(|node| node.node() == gone).unwrap();

@@ -1,4 +1,4 @@
-//! How many bytes the log has behind an entry, roughly.
+//! Estimates the size of the log after a given entry.
 
 use std::collections::VecDeque;
 
@@ -8,14 +8,14 @@ const STEP: u64 = 1 << 20;
 /// Marks in the log, each with the number of bytes before it.
 #[derive(Debug, Default)]
 pub(crate) struct Length {
-    /// Bytes that were ever appended.
+    /// Total bytes ever appended.
     total: u64,
     /// Index of an entry, and the total before it; the oldest first.
     marks: VecDeque<(u64, u64)>,
 }
 
 impl Length {
-    /// An entry was appended.
+    /// Records an appended entry.
     pub(crate) fn push(&mut self, index: u64, bytes: usize) {
         if self.marks.back().is_none_or(|(_, before)| self.total - before >= STEP) {
             self.marks.push_back((index, self.total));
@@ -23,7 +23,7 @@ impl Length {
         self.total += u64::try_from(bytes).unwrap_or(u64::MAX);
     }
 
-    /// Entries from `end` on were removed.
+    /// Records the removal of the entries from `end` on.
     pub(crate) fn truncate(&mut self, end: u64) {
         while let Some((index, before)) = self.marks.back().copied().filter(|(index, _)| *index >= end) {
             self.marks.pop_back();
@@ -32,20 +32,20 @@ impl Length {
         }
     }
 
-    /// Entries before `first` were removed.
+    /// Records the removal of the entries before `first`.
     pub(crate) fn purge(&mut self, first: u64) {
         while self.marks.get(1).is_some_and(|(index, _)| *index <= first) {
             self.marks.pop_front();
         }
     }
 
-    /// Returns the index of a late entry from which on the log has at least `bytes`, or `None` if it is shorter.
+    /// Returns roughly the latest index from which the log has at least `bytes`, or `None` if it is shorter.
     pub(crate) fn start_of_last(&self, bytes: u64) -> Option<u64> {
         let enough = self.marks.partition_point(|(_, before)| self.total - before >= bytes);
         self.marks.get(enough.checked_sub(1)?).map(|(index, _)| *index)
     }
 
-    /// Bytes of the entries from `index` on, and of up to a step more.
+    /// Returns the bytes of the entries from `index` on, overestimated by at most [`STEP`].
     pub(crate) fn since(&self, index: u64) -> u64 {
         let after = self.marks.partition_point(|(mark, _)| *mark <= index);
         let before = self

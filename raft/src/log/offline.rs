@@ -1,4 +1,4 @@
-//! The log of a node that does not run: where it stands beside the state, and entries put behind its end.
+//! Checks a stopped node's log against its state, and appends entries to it.
 
 use openraft::entry::RaftEntry;
 
@@ -10,8 +10,8 @@ use crate::types::entry::LogEntry;
 use crate::types::{LogId, LogIdRow, Payload, log_id};
 use statemachine::codec::{self, Format};
 
-/// Checks that the two stores fit together: a log that ends before what was applied has lost entries, unless a snapshot was
-/// `installed` and the log not cut since.
+/// Checks that log and state are consistent. A log that ends before the applied entry has lost entries, unless a
+/// snapshot was `installed` and the log not yet purged.
 ///
 /// # Errors
 /// [`EngineError::Corrupt`] names the entries that are missing.
@@ -37,7 +37,7 @@ pub(crate) fn check(tail: &Tail, applied: Option<LogId>, installed: Option<LogId
     Ok(())
 }
 
-/// The end of the log of a node that does not run.
+/// The end of a stopped node's log.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct End {
     /// The last entry that the node holds, in its log or as a part of its state.
@@ -47,7 +47,7 @@ pub(crate) struct End {
 }
 
 impl End {
-    /// `applied`: the last entry that is part of the state.
+    /// `applied` is the last entry in the state.
     pub(crate) fn of(tail: &Tail, applied: Option<LogId>) -> Self {
         let is_behind = next(applied) > tail.end_index();
         Self {
@@ -56,14 +56,14 @@ impl End {
         }
     }
 
-    /// A planted bug: entries are written behind a gap.
+    /// Plants a bug: entries are written after a gap.
     #[cfg(feature = "simulation")]
     pub(crate) fn leave_gap(&mut self) {
         self.is_behind = false;
     }
 
-    /// The changes that put entries behind the last one, all in `term`. A log that ends before the state is purged up to it
-    /// first, as the node would do when it starts: otherwise there would be a gap, and the next start would refuse the log.
+    /// Returns the batch that appends entries, all in `term`. A log that ends before the state is first purged up to
+    /// it, as on a normal start. Otherwise there would be a gap, and the next start would reject the log.
     pub(crate) fn append(&self, term: u64, payloads: Vec<Payload>) -> Batch {
         let mut batch = Batch::new();
         if let Some(applied) = self.last.filter(|_| self.is_behind) {

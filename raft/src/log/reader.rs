@@ -33,8 +33,7 @@ pub struct LogReader {
 }
 
 impl LogReader {
-    /// Entries of `from..to`, the first of at most `bytes_max` (but at least one) if that is
-    /// given.
+    /// Reads the entries `from..to`. If `bytes_max` is set, returns only as many as fit, but at least one.
     async fn read(&self, from: u64, to: u64, bytes_max: Option<usize>) -> io::Result<Vec<LogEntry>> {
         let (first, memory_from, mut memory) = {
             let tail = self.tail.lock();
@@ -73,7 +72,7 @@ impl LogReader {
         Ok(entries)
     }
 
-    /// Rows `from..to`, until `bytes_max` is passed. Entries that were purged since are left out.
+    /// Reads the rows `from..to` until `bytes_max` is exceeded. Skips entries that were purged concurrently.
     fn read_disk(&self, from: u64, to: u64, bytes_max: usize) -> Result<Vec<LogEntry>, EngineError> {
         let mut entries = Vec::new();
         let mut bytes = 0;
@@ -120,7 +119,7 @@ fn missing(from: u64, to: u64) -> EngineError {
     )
 }
 
-/// Decodes a row of the log, naming its index when it is damaged.
+/// Decodes a log row. Errors name its index.
 pub(crate) fn decode((row_key, row): Row) -> Result<LogEntry, EngineError> {
     let Some(index) = index_of(&row_key) else {
         return Err(EngineError::corrupt(
@@ -143,7 +142,7 @@ fn index_of(key: &Bytes) -> Option<u64> {
     key.as_ref().try_into().ok().map(u64::from_be_bytes)
 }
 
-/// `range` as `from..to`.
+/// Converts `range` to `from..to`.
 fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
     let from = match range.start_bound() {
         Bound::Included(from) => *from,

@@ -1,4 +1,4 @@
-//! openraft's view of the log.
+//! Implements openraft's log storage trait.
 
 use std::io;
 use std::sync::Arc;
@@ -14,16 +14,16 @@ use crate::log::tail::{Tail, next};
 use crate::log::writer::{LogCounters, Operation};
 use crate::types::{LogId, TypeConfig, Vote};
 
-/// The longest that the committed mark waits for an append to carry it.
+/// Maximum time that the committed mark waits to be written with an append.
 const MARK_DELAY: Duration = Duration::from_millis(10);
 
-/// Tells when entries are durable in this node's own log, and how long it is.
+/// Reports the durability and size of this node's log.
 #[derive(Clone)]
 pub(crate) struct Synced(Arc<Mutex<Tail>>);
 
 impl Synced {
-    /// Waits until the entry at `index` is durable, if it is a part of the log at all. Never
-    /// returns where the log writer has failed: that stops the node.
+    /// Waits until the entry at `index` is durable, if it is in the log. Never returns if the log writer has failed,
+    /// which stops the node.
     pub(crate) async fn wait(&self, index: u64) {
         let unsynced = self.0.lock().unsynced(index);
         if let Some((operation, mut completions)) = unsynced {
@@ -36,7 +36,7 @@ impl Synced {
         self.0.lock().length.start_of_last(bytes)
     }
 
-    /// Bytes of the entries from `index` on, roughly.
+    /// Returns the approximate bytes of the entries from `index` on.
     pub(crate) fn bytes_since(&self, index: u64) -> u64 {
         self.0.lock().length.since(index)
     }

@@ -1,4 +1,4 @@
-//! What is known of the log in memory: its bounds, the vote, and its last entries.
+//! The in-memory part of the log: its bounds, the vote, and its last entries.
 
 use std::collections::VecDeque;
 
@@ -25,7 +25,7 @@ pub(crate) struct Tail {
     entries: VecDeque<(u64, LogEntry)>,
     bytes: usize,
     bytes_max: usize,
-    /// Of the whole log, on disk as well.
+    /// Size of the whole log, including the part on disk.
     pub length: Length,
     /// Index of the first entry appended while nothing had been purged.
     begin: u64,
@@ -33,7 +33,7 @@ pub(crate) struct Tail {
     pub begins_anywhere: bool,
     /// The last operation whose effects are durable.
     durable: u64,
-    /// The same, for those who wait for it.
+    /// Publishes `durable` to waiters.
     completions: watch::Sender<u64>,
     /// The last operation issued.
     issued: u64,
@@ -59,21 +59,21 @@ impl Tail {
         }
     }
 
-    /// Numbers the next operation.
+    /// Returns the next operation number.
     pub(crate) fn issue(&mut self) -> u64 {
         self.issued += 1;
         self.issued
     }
 
-    /// Operations up to `operation` are durable: their entries need not stay in memory.
+    /// Marks operations up to `operation` as durable, so that their entries can be evicted.
     pub(crate) fn completed(&mut self, operation: u64) {
         self.durable = self.durable.max(operation);
         self.completions.send_replace(self.durable);
         self.evict();
     }
 
-    /// The operation that has to be completed for the entry at `index` to be durable here. `None`
-    /// where it is already, or is no part of this log.
+    /// Returns the pending operation that makes the entry at `index` durable. `None` if the entry is already durable or
+    /// not in this log.
     pub(crate) fn unsynced(&self, index: u64) -> Option<(u64, watch::Receiver<u64>)> {
         let begin = self.entries.front()?.1.index();
         let at = usize::try_from(index.checked_sub(begin)?).ok()?;
@@ -86,7 +86,7 @@ impl Tail {
         index == self.end_index() || (self.last.is_none() && self.begins_anywhere)
     }
 
-    /// Takes in an entry, read from disk (`operation` 0) or about to be written.
+    /// Adds an entry that was read from disk (`operation` 0) or is about to be written.
     pub(crate) fn push(&mut self, operation: u64, entry: LogEntry) {
         if self.last == self.purged {
             self.begin = entry.index();
@@ -113,7 +113,7 @@ impl Tail {
         }
     }
 
-    /// Index of the first entry of the log, if it were to hold any.
+    /// Returns the index at which the log starts, even if it is empty.
     pub(crate) fn first_index(&self) -> u64 {
         next(self.purged).max(self.begin)
     }
@@ -154,8 +154,8 @@ impl Tail {
         }
     }
 
-    /// The part of `from..to` that is in memory: always the end of it, as far as the log goes.
-    /// Also the index where that part begins; what comes before has to be read from disk.
+    /// Returns the in-memory suffix of `from..to`, up to the end of the log, and its first index. Earlier entries must
+    /// be read from disk.
     pub(crate) fn read(&self, from: u64, to: u64) -> (u64, Vec<LogEntry>) {
         let to = to.min(self.end_index());
         let begin = self
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_leaves_before_it_is_durable() {
+    fn entries_are_not_evicted_before_they_are_durable() {
         let mut tail = tail(0..10, 0);
         assert_eq!(indexes(tail.read(0, 100)), (0, (0..10).collect()));
         tail.completed(4);

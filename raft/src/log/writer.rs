@@ -1,4 +1,4 @@
-//! The log's one writer: drains its queue, writes and syncs once, answers all.
+//! The log's only writer: drains its queue, writes and syncs one batch, and notifies all callers.
 
 use std::io;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::log::tail::Tail;
 use crate::log::{Limits, key, meta};
 use crate::types::{LogId, LogIdRow, TypeConfig, Vote, VoteRow};
 
-/// What the writer is asked to do, in order.
+/// A queued log operation.
 pub(crate) enum Operation {
     Append {
         rows: Vec<(u64, Bytes)>,
@@ -40,7 +40,7 @@ pub(crate) enum Operation {
     Committed(LogId),
 }
 
-/// Counts of what the writer did.
+/// Counters of the log writer.
 #[derive(Debug, Default)]
 pub struct LogCounters {
     /// Batches written.
@@ -128,7 +128,7 @@ impl Group {
             append.io_completed(answer());
         }
         for waiter in self.waiters {
-            // Who asked may have given up; the write stands.
+            // The caller may have stopped waiting. The write still takes effect.
             waiter.send(answer()).ok();
         }
     }
@@ -139,8 +139,8 @@ fn encode<T: serde::Serialize>(value: &T) -> Bytes {
 }
 
 impl LogWriter {
-    /// Runs until every sender of the queue is gone, or a write fails. Production runs it on a
-    /// thread of its own, where its writes may block; it needs no runtime there.
+    /// Runs until all senders are dropped or a write fails. Production runs it on a dedicated thread, where it may
+    /// block and needs no runtime.
     pub(crate) async fn run(mut self) {
         while let Some((number, operation)) = self.queue.recv().await {
             let mut group = Group::default();
@@ -180,15 +180,13 @@ impl LogWriter {
                     .fetch_add(u64::from(group.synced), Ordering::Relaxed);
                 self.counters.entries.fetch_add(group.entries, Ordering::Relaxed);
                 self.counters.bytes.fetch_add(bytes, Ordering::Relaxed);
-                // A group that was not synced holds no entries: numbering it done evicts nothing
-                // that is not durable.
+                // An unsynced group holds no entries, so marking it complete evicts only durable entries.
                 self.tail.lock().completed(group.last);
                 group.answer(Ok(()));
                 Ok(())
             }
             Err(error) => {
-                // What of the batch reached the disk is unknown. Nothing after it may be
-                // promised, so the node stops.
+                // The batch may be partly on disk. No later write can be acknowledged, so the node stops.
                 self.fatal.engine(&error);
                 group.answer(Err(&error));
                 Err(())

@@ -1,4 +1,4 @@
-//! A dialled connection: requests with ids, answers in any order.
+//! An outgoing connection. Requests carry ids, and responses may arrive in any order.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,17 +21,17 @@ const WRITE_BUFFER_BYTES: usize = 64 << 10;
 
 type Waiting = oneshot::Sender<Result<Frame, NetError>>;
 
-/// Requests that wait for an answer; `None` once the connection is gone.
+/// Requests that await a response. `None` once the connection is closed.
 type Pending = Arc<Mutex<Option<BTreeMap<u64, Waiting>>>>;
 
-/// An answer that is on its way.
-pub(crate) struct Answer {
+/// A pending response.
+pub(crate) struct PendingResponse {
     id: u64,
     pending: Pending,
     answer: oneshot::Receiver<Result<Frame, NetError>>,
 }
 
-/// An open connection, its hello answered.
+/// An open connection that has completed the hello.
 pub(crate) struct Conn {
     outgoing: mpsc::Sender<Frame>,
     pending: Pending,
@@ -41,7 +41,7 @@ pub(crate) struct Conn {
 }
 
 impl Conn {
-    /// Takes over a stream whose hello was answered.
+    /// Wraps a stream that has completed the hello.
     pub(crate) fn new(stream: BoxStream, limits: &Limits) -> Arc<Self> {
         let (read, write) = tokio::io::split(stream);
         let (outgoing, frames) = mpsc::channel(limits.outgoing_frames);
@@ -58,20 +58,20 @@ impl Conn {
         })
     }
 
-    /// Puts a request on its way. Waits only for room in the queue.
+    /// Queues a request. Waits only for space in the queue.
     pub(crate) async fn send(
         &self,
         message: Message,
         parts: Vec<Bytes>,
         deadline: Instant,
-    ) -> Result<Answer, NetError> {
+    ) -> Result<PendingResponse, NetError> {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let (waiting, answer) = oneshot::channel();
         match &mut *self.pending.lock() {
             Some(pending) => pending.insert(id, waiting),
             None => return Err(NetError::Lost(self.why_lost())),
         };
-        let answer = Answer {
+        let answer = PendingResponse {
             id,
             pending: self.pending.clone(),
             answer,
@@ -84,7 +84,7 @@ impl Conn {
         }
     }
 
-    /// Sends a request and waits for its answer.
+    /// Sends a request and waits for its response.
     pub(crate) async fn request(
         &self,
         message: Message,
@@ -94,18 +94,18 @@ impl Conn {
         let answer = self.send(message, parts, deadline).await?;
         let outcome = answer.wait(deadline).await;
         if matches!(outcome, Err(NetError::Timeout)) {
-            // A network that lost one packet for good loses the connection: begin a new one.
-            self.close("a request was not answered in time");
+            // One permanently lost packet blocks the whole connection, so reconnect.
+            self.close("request timed out");
         }
         outcome
     }
 
-    /// Gives the connection up.
+    /// Closes the connection.
     pub(crate) fn close(&self, why: &str) {
         end(&self.pending, &self.lost, NetError::Lost(why.to_owned()));
     }
 
-    /// Resolves when the connection is gone, with the reason.
+    /// Resolves with the reason when the connection is closed.
     pub(crate) async fn lost(&self) -> String {
         let mut lost = self.lost.subscribe();
         match lost.wait_for(Option::is_some).await {
@@ -123,8 +123,8 @@ impl Conn {
     }
 }
 
-impl Answer {
-    /// Waits for the answer. An answer that says the request failed is an error.
+impl PendingResponse {
+    /// Waits for the response. Converts a failure response to an error.
     pub(crate) async fn wait(mut self, deadline: Instant) -> Result<Message, NetError> {
         let frame = match timeout_at(deadline, &mut self.answer).await {
             Ok(Ok(answer)) => answer?,
@@ -139,7 +139,7 @@ impl Answer {
     }
 }
 
-impl Drop for Answer {
+impl Drop for PendingResponse {
     fn drop(&mut self) {
         if let Some(pending) = &mut *self.pending.lock() {
             pending.remove(&self.id);
@@ -147,7 +147,7 @@ impl Drop for Answer {
     }
 }
 
-/// Fails everything that waits, once.
+/// Marks the connection as lost, and fails all pending requests. Only the first call has an effect.
 fn end(pending: &Pending, lost: &watch::Sender<Option<String>>, error: NetError) {
     let waiting = pending.lock().take();
     lost.send_if_modified(|why| {
@@ -181,7 +181,7 @@ async fn write_all(
         };
         let outcome = match timeout(limits.write_timeout, work).await {
             Ok(outcome) => outcome.map_err(|e| e.to_string()),
-            Err(_) => Err("the other side does not read".into()),
+            Err(_) => Err("write timed out: the other side is not reading".into()),
         };
         if let Err(why) = outcome {
             return end(&pending, &lost, NetError::Lost(why));
@@ -194,7 +194,7 @@ async fn read_all(read: ReadHalf<BoxStream>, limits: Limits, pending: Pending, l
     let error = loop {
         match frame::read(&mut read, limits.frame_bytes).await {
             Ok(Some(frame)) => {
-                // Id 0 is not an answer: the other side ends the connection and says why.
+                // Id 0 is not a response: the other side closes the connection and gives the reason.
                 if let (0, Message::Refused { code, detail }) = (frame.id, &frame.message) {
                     break NetError::Refused {
                         code: *code,

@@ -1,8 +1,8 @@
-//! Frames: `[length u32][id u64][message length u32][message]([part length u32][part])*`,
-//! numbers big-endian, the length counting what comes after it.
+//! Frames: `[length u32][id u64][message length u32][message]([part length u32][part])*`. Numbers are big-endian. The
+//! length excludes itself.
 //!
-//! The message is a [`Message`] in the one codec; parts are bytes that have an encoding and a
-//! checksum of their own (log rows, snapshot chunks) and are neither copied nor looked at here.
+//! The message is a [`Message`] in the common codec. Parts (log rows, snapshot chunks) have their own encoding and
+//! checksum, and are neither copied nor parsed here.
 
 use std::io;
 
@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::net::message::Message;
 
-/// Frames before the hello is answered are no longer than this.
+/// Maximum frame size until the hello is accepted.
 pub(crate) const HELLO_BYTES_MAX: usize = 4096;
 const ID_BYTES: usize = 8;
 const LENGTH_BYTES: usize = 4;
@@ -20,7 +20,7 @@ const LENGTH_BYTES: usize = 4;
 /// A frame.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct Frame {
-    /// Names a request; its answer has the same.
+    /// The request id. The response repeats it.
     pub id: u64,
     pub message: Message,
     pub parts: Vec<Bytes>,
@@ -35,7 +35,7 @@ impl Frame {
         }
     }
 
-    /// Bytes to send: everything but the parts in one piece, each part where it already is.
+    /// Encodes the frame as a list of buffers, without copying the parts.
     pub(crate) fn encode(&self) -> Vec<Bytes> {
         let message = codec::encode(Format::Wire, &self.message);
         let parts: usize = self.parts.iter().map(|part| LENGTH_BYTES + part.len()).sum();
@@ -53,10 +53,10 @@ impl Frame {
         pieces
     }
 
-    /// Decodes what comes after the length.
+    /// Decodes the bytes after the length prefix.
     pub(crate) fn decode(mut bytes: Bytes) -> Result<Self, String> {
         if bytes.len() < ID_BYTES + LENGTH_BYTES {
-            return Err(format!("a frame of {} bytes", bytes.len()));
+            return Err(format!("a frame of {} bytes is too short", bytes.len()));
         }
         let id = bytes.get_u64();
         let message = Message::decode(&take(&mut bytes)?).map_err(|e| e.to_string())?;
@@ -68,19 +68,19 @@ impl Frame {
     }
 }
 
-/// Takes a length and as many bytes.
+/// Consumes a length-prefixed byte string.
 fn take(bytes: &mut Bytes) -> Result<Bytes, String> {
     if bytes.remaining() < LENGTH_BYTES {
-        return Err("a frame that ends inside a length".into());
+        return Err("a frame ends inside a length prefix".into());
     }
     let length = bytes.get_u32() as usize;
     if bytes.remaining() < length {
-        return Err(format!("a part of {length} bytes where {} are left", bytes.remaining()));
+        return Err(format!("a part has {length} bytes, but only {} are left in the frame", bytes.remaining()));
     }
     Ok(bytes.split_to(length))
 }
 
-/// Reads a frame. `None` when the other side closed the connection between two frames.
+/// Reads a frame. Returns `None` if the other side closed the connection between two frames.
 pub(crate) async fn read<R: AsyncRead + Unpin>(from: &mut R, bytes_max: usize) -> io::Result<Option<Frame>> {
     let mut length = [0; LENGTH_BYTES];
     match from.read(&mut length[..1]).await? {
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn frames_come_back_as_they_were() {
+    async fn frames_round_trip() {
         let mut wire = Vec::new();
         write(&mut wire, &frame()).await.unwrap();
         write(&mut wire, &Frame::new(8, Message::ReadIndex)).await.unwrap();
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_too_long_or_cut_short_is_refused() {
+    async fn oversized_and_truncated_frames_are_rejected() {
         let mut wire = Vec::new();
         write(&mut wire, &frame()).await.unwrap();
         assert!(read(&mut &wire[..], 8).await.is_err());

@@ -1,5 +1,5 @@
-//! What nodes read of each other, given what no node would send: frames, hellos, rows of entries, chunks of snapshots.
-//! Lengths and checksums are put right again, so that what is behind them is reached. See [`chaos_fuzz`].
+//! Fuzzes the decoders of frames, hellos, log rows and snapshot chunks. Lengths and checksums are recomputed, so that
+//! the inner decoders are reached. See [`chaos_fuzz`].
 
 use std::collections::BTreeMap;
 
@@ -21,24 +21,24 @@ use crate::state::snapshot::{ChunkRow, decode_chunk, encode_chunk};
 use crate::types::entry::LogEntry;
 use crate::types::{Command, Membership, log_id};
 
-/// As many inputs as `./check` has time for.
+/// Number of inputs, sized for the time budget of `./check`.
 const INPUTS: u64 = 30_000;
-/// The longest frame that is taken here.
+/// Maximum frame size in these tests.
 const FRAME_BYTES: usize = 1 << 20;
 
-/// What the changing begins with: all of it is valid.
+/// Valid inputs that the fuzzer mutates.
 struct Samples {
     /// As on the wire, with their lengths.
     frames: Vec<Vec<u8>>,
     messages: Vec<Vec<u8>>,
     lives: Vec<Vec<u8>>,
-    /// Without their checksums, as all that follow.
+    /// This and the following fields omit the checksums.
     entries: Vec<Vec<u8>>,
     chunks: Vec<Vec<u8>>,
     currents: Vec<Vec<u8>>,
 }
 
-/// The checksum is the last four bytes.
+/// Strips the checksum, which is the last four bytes.
 fn unsealed(bytes: &[u8]) -> Vec<u8> {
     bytes[..bytes.len() - 4].to_vec()
 }
@@ -105,13 +105,13 @@ const TARGETS: [Target<Samples>; 6] = [
     Target::new("descriptions of snapshots", |samples| &samples.currents, currents),
 ];
 
-/// Whatever is taken is written as it was read.
+/// Checks that a decoded frame survives a round trip.
 fn again(read: &Frame) {
     let wire = read.encode().concat();
     assert_eq!(&Frame::decode(Bytes::from(wire[4..].to_vec())).unwrap(), read);
 }
 
-/// A stream of frames, as it comes out of a connection: to its end, or to the first that is none.
+/// Reads a stream of frames until its end or the first invalid frame.
 fn frames(_: &Samples, _: &mut Rng, bytes: &[u8]) {
     let mut from = bytes;
     while let Ok(Some(read)) = block_on(frame::read(&mut from, FRAME_BYTES)) {
@@ -119,14 +119,14 @@ fn frames(_: &Samples, _: &mut Rng, bytes: &[u8]) {
     }
 }
 
-/// A message in a frame whose lengths are right.
+/// Decodes a message in a frame with correct lengths.
 fn whole_messages(_: &Samples, rng: &mut Rng, bytes: &[u8]) {
     let mut body = rng.next().to_be_bytes().to_vec();
     body.extend_from_slice(&(bytes.len() as u32).to_be_bytes());
     body.extend_from_slice(bytes);
     if let Ok(read) = Frame::decode(Bytes::from(body)) {
         again(&read);
-        // What a log shows of it is no secret, and of any message there is something to show.
+        // Every message must have a debug form for logs.
         assert!(!format!("{:?}", read.message).is_empty());
     }
 }
@@ -142,7 +142,7 @@ fn lives(_: &Samples, rng: &mut Rng, bytes: &[u8]) {
     }
 }
 
-/// Rows of entries, as parts of an append, with a checksum that is right.
+/// Decodes log rows with a correct checksum, as in an append.
 fn entries(_: &Samples, _: &mut Rng, bytes: &[u8]) {
     let row = seal(bytes.to_vec());
     if let Ok(mut entry) = LogEntry::decode(row.clone()) {
@@ -157,7 +157,7 @@ fn chunks(_: &Samples, _: &mut Rng, bytes: &[u8]) {
     }
 }
 
-/// What a snapshot begins with; as bytes that are stored, and as a part of a message.
+/// Decodes a snapshot's description, both as a stored row and as part of a message.
 fn currents(_: &Samples, _: &mut Rng, bytes: &[u8]) {
     if let Ok(read) = Current::decode(&seal(bytes.to_vec())) {
         assert!(Current::decode(&read.encode()).is_ok_and(|again| again == read));
@@ -170,7 +170,7 @@ fn decoders_survive_whatever_comes() {
     chaos_fuzz::run(&Samples::new(), &TARGETS, INPUTS);
 }
 
-/// The samples themselves are read, or nothing behind a first check would be reached.
+/// The samples must decode, or the fuzzer would never get past the first check.
 #[test]
 fn samples_are_valid() {
     let samples = Samples::new();

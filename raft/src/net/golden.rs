@@ -1,5 +1,4 @@
-//! Golden bytes of what consensus writes to disk and wire: what version 1 wrote must be readable
-//! for ever.
+//! Golden bytes of the disk and wire encodings. Data written by version 1 must stay readable.
 
 use std::fmt::Write as _;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! Who may connect, and what happens to those who may not.
+//! Authenticates nodes by certificate, and defines the refusal codes.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,7 +8,7 @@ use statemachine::{ClusterId, MeshId, NodeId};
 
 use crate::env::PeerIdentity;
 
-/// Which node of which cluster of which mesh this is.
+/// The ids of a node, its cluster and its mesh.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Identity {
     /// The mesh.
@@ -20,7 +20,7 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// The SPIFFE id of a node of this cluster.
+    /// Returns the SPIFFE id of a node of this cluster.
     pub fn uri_of(&self, node: NodeId) -> String {
         format!("spiffe://{}/cluster/{}/node/{node}", self.mesh, self.cluster)
     }
@@ -35,33 +35,33 @@ impl fmt::Display for Identity {
 /// Why a node-to-node connection is refused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash, Serialize, Deserialize)]
 pub enum RefusalCode {
-    /// It showed no certificate.
+    /// The sender presented no certificate.
     NoCertificate,
-    /// Its certificate is a client's, a peer's, or not one of ours at all.
+    /// The certificate belongs to a client or peer, or is not a mesh certificate.
     NotANode,
-    /// Its certificate is a node's of another mesh.
+    /// The certificate belongs to a node of another mesh.
     ForeignMesh,
-    /// Its certificate is a node's of another cluster of this mesh.
+    /// The certificate belongs to a node of another cluster of this mesh.
     ForeignCluster,
-    /// Its certificate is not that of the node it says it is, or speaks for.
+    /// The certificate does not match the node named in the hello or in a message.
     WrongNode,
-    /// It meant to reach another node.
+    /// The sender meant to reach another node.
     WrongTarget,
     /// The node was removed from the cluster.
     Removed,
-    /// It speaks another protocol.
+    /// The sender uses an incompatible protocol.
     Protocol,
-    /// There are too many connections already.
+    /// The connection limit is reached.
     TooMany,
-    /// Its certificate has run out.
+    /// The certificate has expired.
     Expired,
-    /// Its data directory is an old copy, or another one, and not what the cluster knows of this node.
+    /// The sender's data directory is a stale copy, or not the one that the cluster has recorded.
     StaleDirectory,
-    /// This node has no data yet, and its join token does not name the other one.
+    /// This node has no data yet, and its join token does not name the sender.
     NotPinned,
-    /// This node does not know the other one as a member, and was not shown that it is one.
+    /// The sender is not a known member, and has not proved its membership.
     NotAMember,
-    /// Its certificate is over a key that was replaced.
+    /// The certificate's key was replaced.
     OldKey,
 }
 
@@ -84,7 +84,7 @@ impl RefusalCode {
         Self::OldKey,
     ];
 
-    /// As it appears in logs and metrics.
+    /// Returns the name used in logs and metrics.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::NoCertificate => "no_certificate",
@@ -104,7 +104,7 @@ impl RefusalCode {
         }
     }
 
-    /// The code to send to a node that speaks this version of the protocol: one that it can decode.
+    /// Maps the code to one that a node with this protocol version can decode.
     pub(crate) fn in_version(self, version: u32) -> Self {
         match self {
             Self::NotAMember if version < 2 => Self::NotPinned,
@@ -120,12 +120,12 @@ impl fmt::Display for RefusalCode {
     }
 }
 
-/// How often connections were refused, by code.
+/// Counts of refused connections, by code.
 #[derive(Debug, Default)]
 pub struct RefusalCounters([AtomicU64; RefusalCode::ALL.len()]);
 
 impl RefusalCounters {
-    /// How often this was the reason.
+    /// Returns the count for a code.
     pub fn get(&self, code: RefusalCode) -> u64 {
         self.slot(code).map_or(0, |slot| slot.load(Ordering::Relaxed))
     }
@@ -144,15 +144,15 @@ impl RefusalCounters {
     }
 }
 
-/// A refusal and what is said about it.
+/// A refusal code and its message.
 pub(crate) type Refusal = (RefusalCode, String);
 
-/// The node whose certificate this is, if it is one of `own`'s cluster.
+/// Returns the node id in a certificate, if it belongs to `own`'s cluster.
 pub(crate) fn node_of(own: &Identity, shown: Option<&PeerIdentity>) -> Result<NodeId, Refusal> {
     let Some(shown) = shown else {
         return Err((
             RefusalCode::NoCertificate,
-            "nodes prove who they are with a certificate".into(),
+            "a node certificate is required".into(),
         ));
     };
     let not_a_node = || (RefusalCode::NotANode, format!("{} is not a node", shorten(&shown.uri)));
@@ -167,12 +167,12 @@ pub(crate) fn node_of(own: &Identity, shown: Option<&PeerIdentity>) -> Result<No
         return Err(not_a_node());
     }
     if mesh != own.mesh.as_str() {
-        let detail = format!("this is mesh {}, the certificate is of {}", own.mesh, shorten(mesh));
+        let detail = format!("this is mesh {}, but the certificate belongs to {}", own.mesh, shorten(mesh));
         return Err((RefusalCode::ForeignMesh, detail));
     }
     if cluster != own.cluster.as_str() {
         let detail = format!(
-            "this is cluster {}, the certificate is of {}",
+            "this is cluster {}, but the certificate belongs to {}",
             own.cluster,
             shorten(cluster)
         );
@@ -181,8 +181,8 @@ pub(crate) fn node_of(own: &Identity, shown: Option<&PeerIdentity>) -> Result<No
     Ok(NodeId(node))
 }
 
-/// Whether a certificate still counts at a time in seconds since 1970.
-pub(crate) fn still_good(shown: Option<&PeerIdentity>, now_s: u64) -> Result<(), Refusal> {
+/// Checks that a certificate has not expired at `now_s`, in seconds since 1970.
+pub(crate) fn check_not_expired(shown: Option<&PeerIdentity>, now_s: u64) -> Result<(), Refusal> {
     match shown {
         Some(shown) if shown.has_expired(now_s) => Err((
             RefusalCode::Expired,
@@ -195,7 +195,7 @@ pub(crate) fn still_good(shown: Option<&PeerIdentity>, now_s: u64) -> Result<(),
     }
 }
 
-/// What a stranger sent, fit for a log line.
+/// Truncates and escapes untrusted text for a log line.
 fn shorten(text: &str) -> String {
     text.chars().take(128).flat_map(char::escape_default).collect()
 }
@@ -235,16 +235,16 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_counts_to_its_last_second() {
+    fn certificate_is_valid_through_its_last_second() {
         let ends = |not_after_s| PeerIdentity {
             not_after_s,
             ..PeerIdentity::stated("spiffe://m1/cluster/c1/node/2")
         };
-        assert!(still_good(Some(&ends(Some(100))), 100).is_ok());
-        let refusal = still_good(Some(&ends(Some(100))), 101).unwrap_err();
+        assert!(check_not_expired(Some(&ends(Some(100))), 100).is_ok());
+        let refusal = check_not_expired(Some(&ends(Some(100))), 101).unwrap_err();
         assert_eq!(refusal.0, RefusalCode::Expired);
         assert!(refusal.1.contains("meshkit-node certs renew"), "{}", refusal.1);
-        assert!(still_good(Some(&ends(None)), u64::MAX).is_ok());
+        assert!(check_not_expired(Some(&ends(None)), u64::MAX).is_ok());
     }
 
     #[test]

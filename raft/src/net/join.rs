@@ -15,9 +15,9 @@ use crate::net::pins::Pins;
 use crate::net::pool::Pool;
 use crate::types::Endpoint;
 
-/// For the answer of one member: two changes are committed meanwhile.
+/// Timeout of one join request, during which the leader commits two changes.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
-/// Between two rounds over all members that are known.
+/// Pause between rounds over all known members.
 const PAUSE: Duration = Duration::from_millis(300);
 
 /// The parameters of a join request.
@@ -25,7 +25,7 @@ const PAUSE: Duration = Duration::from_millis(300);
 pub struct JoinRequest {
     /// The secret from its join token.
     pub secret: Vec<u8>,
-    /// Members, and where their node-to-node ports are. Only they are spoken to before this node has a membership.
+    /// Members and their node-to-node addresses. Until this node has a membership, it communicates only with them.
     pub members: Vec<(NodeId, String)>,
     /// This node's endpoint.
     pub own: Endpoint,
@@ -40,26 +40,26 @@ impl std::fmt::Debug for JoinRequest {
 /// Why a node has not joined.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum JoinError {
-    /// The cluster does not take it in, and will not when asked again.
+    /// The cluster rejected the request. A retry will not help.
     #[error("{}: {detail}", refusal.code())]
     Refused {
-        /// Why.
+        /// The reason.
         refusal: JoinRefusal,
-        /// For people.
+        /// Human-readable detail.
         detail: String,
     },
-    /// A member does not speak with this node, and will not when asked again.
+    /// A member refused the connection. A retry will not help.
     #[error("node {node} refuses the connection ({code}): {detail}")]
     Shut {
-        /// Which.
+        /// The member.
         node: NodeId,
-        /// Why.
+        /// The reason.
         code: RefusalCode,
-        /// For people.
+        /// Human-readable detail.
         detail: String,
     },
-    /// No leader answered in time. Asking again is right.
-    #[error("no leader took this node in in time; last: {last}")]
+    /// No leader responded in time. Safe to retry.
+    #[error("no leader admitted this node in time; last attempt: {last}")]
     Late {
         /// The result of the last attempt.
         last: String,
@@ -69,7 +69,7 @@ pub enum JoinError {
     Fatal(#[from] Fatal),
 }
 
-/// Asks one member after the other, until the leader has answered.
+/// Sends the request to one member after another, until the leader responds.
 pub(crate) async fn ask(
     pool: &Pool,
     pins: &Pins,
@@ -86,7 +86,7 @@ pub(crate) async fn ask(
 async fn rounds(pool: &Pool, pins: &Pins, request: &JoinRequest, deadline: Instant) -> Result<(), JoinError> {
     let known = request.members.iter().map(|(node, raft)| (node.0, raft.clone()));
     let mut known: BTreeMap<u64, String> = known.collect();
-    let mut last = "nobody was asked".to_owned();
+    let mut last = "no member was contacted".to_owned();
     loop {
         let mut left = known.clone();
         // Ask the reported leader next, but no node twice in a round: two nodes may name each other as leader.
@@ -96,21 +96,21 @@ async fn rounds(pool: &Pool, pins: &Pins, request: &JoinRequest, deadline: Insta
                 return Err(JoinError::Late { last });
             }
             match ask_one(pool, (node, &raft), request, deadline).await? {
-                Heard::In(members) => {
+                JoinAttempt::Joined(members) => {
                     pins.add(members.into_iter().map(|(node, _)| node));
                     return Ok(());
                 }
-                Heard::Leader(leader, raft) => {
-                    tracing::info!(node, leader, raft, "another node leads");
-                    last = format!("node {node} says that node {leader} at {raft} leads");
+                JoinAttempt::Redirected(leader, raft) => {
+                    tracing::info!(node, leader, raft, "join redirected to the leader");
+                    last = format!("node {node} redirected to the leader, node {leader} at {raft}");
                     pins.add([leader]);
                     let is_new = known.insert(leader, raft.clone()).as_ref() != Some(&raft);
                     if left.remove(&leader).is_some() || is_new {
                         named = Some((leader, raft));
                     }
                 }
-                Heard::Nothing(why) => {
-                    tracing::info!(node, raft, why, "not taken in yet");
+                JoinAttempt::Failed(why) => {
+                    tracing::info!(node, raft, why, "join attempt failed");
                     last = format!("node {node} at {raft}: {why}");
                 }
             }
@@ -122,11 +122,11 @@ async fn rounds(pool: &Pool, pins: &Pins, request: &JoinRequest, deadline: Insta
     }
 }
 
-enum Heard {
-    In(Vec<(u64, Endpoint)>),
+enum JoinAttempt {
+    Joined(Vec<(u64, Endpoint)>),
     /// The leader, and its node-to-node port.
-    Leader(u64, String),
-    Nothing(String),
+    Redirected(u64, String),
+    Failed(String),
 }
 
 async fn ask_one(
@@ -134,7 +134,7 @@ async fn ask_one(
     (node, raft): (u64, &str),
     request: &JoinRequest,
     deadline: Instant,
-) -> Result<Heard, JoinError> {
+) -> Result<JoinAttempt, JoinError> {
     let deadline = deadline.min(Instant::now() + PATIENCE);
     let at = Endpoint {
         raft: raft.to_owned(),
@@ -150,24 +150,24 @@ async fn ask_one(
         Err(error) => Err(error),
     };
     match answer {
-        Ok(Message::Joined { members }) => Ok(Heard::In(members)),
+        Ok(Message::Joined { members }) => Ok(JoinAttempt::Joined(members)),
         Ok(Message::JoinElsewhere {
             leader: Some((leader, at)),
-        }) => Ok(Heard::Leader(leader, at.raft)),
-        Ok(Message::JoinElsewhere { leader: None }) => Ok(Heard::Nothing("it knows no leader".to_owned())),
+        }) => Ok(JoinAttempt::Redirected(leader, at.raft)),
+        Ok(Message::JoinElsewhere { leader: None }) => Ok(JoinAttempt::Failed("it knows no leader".to_owned())),
         Ok(Message::JoinRefused { refusal, detail }) => Err(JoinError::Refused { refusal, detail }),
-        Ok(other) => Ok(Heard::Nothing(format!("it answered {other:?}"))),
-        Err(NetError::Refused { code, detail }) if !passes(code) => Err(JoinError::Shut {
+        Ok(other) => Ok(JoinAttempt::Failed(format!("unexpected response {other:?}"))),
+        Err(NetError::Refused { code, detail }) if !is_retryable(code) => Err(JoinError::Shut {
             node: NodeId(node),
             code,
             detail,
         }),
-        Err(error) => Ok(Heard::Nothing(error.to_string())),
+        Err(error) => Ok(JoinAttempt::Failed(error.to_string())),
     }
 }
 
 /// Returns true if a retry, or another member, may admit the node after this refusal.
-fn passes(code: RefusalCode) -> bool {
+fn is_retryable(code: RefusalCode) -> bool {
     match code {
         RefusalCode::TooMany | RefusalCode::WrongTarget | RefusalCode::NotPinned | RefusalCode::NotAMember => true,
         RefusalCode::NoCertificate

@@ -1,4 +1,4 @@
-//! Refuses keys of members that were replaced by later ones, and what no member may say for others (docs/adr/0016).
+//! Rejects replaced member keys, and proposals that a member may not forward on behalf of others (docs/adr/0016).
 
 use statemachine::cluster::{Command, MemberKey};
 use statemachine::{Entry, NodeId};
@@ -7,42 +7,42 @@ use crate::env::PeerIdentity;
 use crate::net::identity::{Refusal, RefusalCode};
 use crate::net::life::Lives;
 
-/// The feature level from which on members may propose only what [`may_propose`] names.
+/// The first feature level at which [`may_propose`] restricts members' proposals.
 const LEVEL: u32 = 3;
 
 impl Lives {
-    /// Refuses a certificate over a key that the cluster knows to be replaced.
+    /// Rejects a certificate whose key the cluster has recorded as replaced.
     pub(crate) fn judge_key(&self, node: NodeId, shown: Option<&PeerIdentity>) -> Result<(), Refusal> {
         let Some(known) = &self.known else { return Ok(()) };
         let shown = shown.and_then(|identity| identity.key);
         if known.view().state().cluster.admits_key(node, shown) {
             return Ok(());
         }
-        let detail = format!("the key of node {node} was replaced: a certificate that was issued later has another");
+        let detail = format!("the key of node {node} was replaced by the key of a newer certificate");
         Err((RefusalCode::OldKey, detail))
     }
 }
 
-/// Checks that a member may have an entry proposed by the leader: what it reports of itself, and commands that need no proof
-/// of who asks. All others come to the leader's API, with the caller's credential.
+/// Checks that a member may forward an entry to the leader. Allowed are its reports about itself, and commands that
+/// need no caller authentication. All others must use the leader's API, with the caller's credential.
 ///
 /// # Errors
-/// Why it may not.
+/// The reason for the rejection.
 pub(crate) fn may_propose(
     feature_level: u32,
     node: NodeId,
     shown: Option<MemberKey>,
     entry: &Entry,
 ) -> Result<(), String> {
-    // Members of the first release check nothing, and begin sessions this way.
+    // Members of the first release do not check this, and use it to begin sessions.
     if feature_level < LEVEL && !matches!(entry, Entry::Batch(_) | Entry::Seed(_)) {
         return Ok(());
     }
     let (what, may) = match entry {
         Entry::Cluster(Command::RecordKey { node: of, key, .. }) => {
-            // The certificate of the connection shows that the authority has signed it.
+            // The connection's certificate proves that the authority has signed the key.
             let is_shown = shown.is_none_or(|shown| shown == *key);
-            ("a key that it has not shown", *of == node && is_shown)
+            ("a key that it has not presented", *of == node && is_shown)
         }
         Entry::Cluster(command) => ("a report of another node", command.is_report_of(node)),
         Entry::Command(proposal) => {
@@ -52,7 +52,7 @@ pub(crate) fn may_propose(
         Entry::Replicated(_) | Entry::Batch(_) | Entry::Seed(_) => ("entries of another cluster", false),
     };
     may.then_some(())
-        .ok_or_else(|| format!("node {node} may not have {what} proposed: the caller's own credential is needed"))
+        .ok_or_else(|| format!("node {node} may not forward {what}: the caller's own credential is required"))
 }
 
 #[cfg(test)]
@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_propose_reports_of_themselves_and_nothing_in_the_name_of_callers() {
+    fn members_may_forward_own_reports_but_not_caller_commands() {
         let (node, stamp) = (NodeId(2), Stamp::default());
         let may = |level, entry: &Entry| may_propose(level, node, None, entry).is_ok();
         let command = |command: MeshCommand| {

@@ -1,11 +1,11 @@
-//! Telling an old copy of a data directory from what a node really has.
+//! Detects stale copies of a data directory.
 //!
-//! Every hello, and every welcome, carries the life that its sender runs on. Who reads it compares it with what the
-//! cluster's state says of that node: a process that started on an older copy, or on another directory that is not
-//! new, is neither listened to nor spoken to. So it gets no vote, gives none, and acknowledges nothing.
+//! Every hello and welcome carries the life of the sender's data directory. The receiver compares it with the cluster
+//! state's record of that node. It rejects a process that started on an older copy, or on another directory that is not
+//! new. Such a process cannot win votes, vote or acknowledge entries.
 //!
-//! What this cannot tell: a copy made since the node was last started looks just like the node itself after one more
-//! start; and members that have not applied the entry in which the node told of its last start do not know better.
+//! There are two limits. A copy made since the node's last start looks like the node itself after one more start. And a
+//! member detects a copy only after applying the entry that records the node's last start.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,21 +19,21 @@ use statemachine::codec::{self, Format};
 use crate::net::identity::{Refusal, RefusalCode};
 use crate::state::publish::Publisher;
 
-/// The life of a node's data directory, as the node tells it.
+/// The life of a node's data directory, as reported by the node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Life {
     pub incarnation: Incarnation,
-    /// Whether this process began with an empty log, and does as one that knows nothing until it has recovered.
+    /// True if this process started with an empty log, and so relies on no earlier data until it has recovered.
     pub new: bool,
 }
 
 impl Life {
-    /// As a part of a hello or a welcome.
+    /// Encodes the life as a part of a hello or welcome.
     pub(crate) fn to_parts(self) -> Vec<Bytes> {
         vec![codec::encode(Format::Wire, &self).into()]
     }
 
-    /// A release before this one sends none: the life of one who does not tell.
+    /// Decodes the life. Older releases send none, which gives the default.
     pub(crate) fn of_parts(parts: &[Bytes]) -> Result<Self, Refusal> {
         let wrong = |why: String| (RefusalCode::Protocol, why);
         match parts {
@@ -59,9 +59,9 @@ impl OwnLife {
         }
     }
 
-    /// Notes that this node forms a cluster, as one that has nothing to recover. Where the cluster is there already, and
-    /// the node with it, this is not how it comes back.
-    pub(crate) fn founds(&self) {
+    /// Records that this node forms a cluster, and has nothing to recover. It then no longer reports itself as new, so
+    /// it cannot rejoin an existing cluster this way.
+    pub(crate) fn mark_founder(&self) {
         self.new.store(false, Ordering::Release);
     }
 
@@ -69,7 +69,7 @@ impl OwnLife {
         &self.incarnation
     }
 
-    pub(crate) fn told(&self) -> Life {
+    pub(crate) fn to_report(&self) -> Life {
         Life {
             incarnation: self.incarnation,
             new: self.new.load(Ordering::Acquire),
@@ -77,16 +77,16 @@ impl OwnLife {
     }
 }
 
-/// What a node tells of itself, and judges others by.
+/// This node's own life, and the recorded lives of other nodes.
 #[derive(Clone)]
 pub(crate) struct Lives {
     pub own: Arc<OwnLife>,
-    /// What the cluster knows. `None` where nothing is known of anybody.
+    /// The cluster state with the records. `None` disables the checks.
     pub known: Option<Publisher>,
 }
 
 impl Lives {
-    /// Whether a node may come with this life.
+    /// Rejects a node whose life conflicts with the cluster's record.
     pub(crate) fn judge(&self, node: NodeId, life: &Life) -> Result<(), Refusal> {
         let Some(known) = &self.known else { return Ok(()) };
         let view = known.view();
@@ -99,9 +99,9 @@ impl Lives {
         };
         let (boots, shown) = (facts.incarnation.boots, life.incarnation.boots);
         let what = match stale {
-            Stale::Older => format!("was started {shown} times, the one that the cluster knows {boots} times"),
+            Stale::Older => format!("is an old copy: it was started {shown} times, but the cluster has recorded {boots} starts"),
             Stale::Forked => format!("is a copy that was started {shown} times, as often as its original"),
-            Stale::Foreign => "is not the one that the cluster knows, and not new".to_owned(),
+            Stale::Foreign => "is neither new nor the one that the cluster has recorded".to_owned(),
         };
         let detail = format!("the data directory of node {node} {what}");
         Err((RefusalCode::StaleDirectory, detail))

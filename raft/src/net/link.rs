@@ -1,4 +1,4 @@
-//! A way to another node: dials when somebody needs it, again when the connection is lost.
+//! A link to another node, which connects on demand and reconnects after a loss.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use crate::env::{BoxStream, Clock, Dial, PeerIdentity, Purpose, Target};
 use crate::net::conn::Conn;
 use crate::net::frame::{self, Frame, HELLO_BYTES_MAX};
-use crate::net::identity::{Identity, RefusalCode, node_of, still_good};
+use crate::net::identity::{Identity, RefusalCode, node_of, check_not_expired};
 use crate::net::life::{Life, Lives};
 use crate::net::message::{Lane, Message};
 use crate::net::refused_by::RefusedBy;
@@ -22,9 +22,8 @@ use crate::types::Endpoint;
 const BACKOFF_FIRST: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
-/// How often it is looked whether the other side's certificate has run out: a wall clock may be set, so no single wait
-/// would do.
-const EXPIRY_LOOK: Duration = Duration::from_secs(10);
+/// Interval between expiry checks of the remote certificate. A single timer would miss wall clock changes.
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Everything needed to dial.
 pub(crate) struct Dialer {
@@ -37,28 +36,28 @@ pub(crate) struct Dialer {
 }
 
 #[derive(Clone)]
-enum Way {
-    /// Nobody has asked yet, or an attempt is under way.
+enum LinkState {
+    /// No connection was requested yet, or an attempt is in progress.
     None,
     Up(Arc<Conn>),
     /// The last attempt failed.
     Down(NetError),
 }
 
-/// The way to one node for one purpose. Dropping it closes the connection.
+/// The link to one node for one lane. Dropping it closes the connection.
 pub(crate) struct Link {
     pub(crate) endpoint: Endpoint,
     wanted: Arc<Notify>,
-    way: watch::Receiver<Way>,
+    way: watch::Receiver<LinkState>,
     _task: AbortOnDrop,
 }
 
 impl Link {
     pub(crate) fn new(dialer: Arc<Dialer>, node: u64, endpoint: Endpoint, lane: Lane) -> Self {
         let wanted = Arc::new(Notify::new());
-        let (sender, way) = watch::channel(Way::None);
-        // Whoever needs the link first makes it, which may be a task outside this crate. Nothing in
-        // it needs a seed that nobody can guess.
+        let (sender, way) = watch::channel(LinkState::None);
+        // The first user creates the link, possibly from a task outside this crate, which has no seed. A predictable
+        // seed is sufficient here.
         let seed = (dialer.own.node.0 << 32) ^ (node << 8) ^ lane as u64;
         let task = spawn_seeded(seed, keep(dialer, node, endpoint.clone(), lane, wanted.clone(), sender));
         Self {
@@ -69,16 +68,16 @@ impl Link {
         }
     }
 
-    /// The connection, as soon as there is one.
+    /// Returns the connection, connecting first if needed.
     ///
     /// # Errors
-    /// The next attempt failed, or the deadline passed. An attempt goes on when its caller gives
-    /// up: a heartbeat's deadline is shorter than a handshake may take.
+    /// The next attempt failed, or the deadline passed. An attempt continues after its caller times out, because a
+    /// handshake may outlast a heartbeat's deadline.
     pub(crate) async fn conn(&self, deadline: Instant) -> Result<Arc<Conn>, NetError> {
         let mut way = self.way.clone();
         match &*way.borrow_and_update() {
-            Way::Up(conn) if !conn.is_lost() => return Ok(conn.clone()),
-            Way::Up(_) | Way::None | Way::Down(_) => {}
+            LinkState::Up(conn) if !conn.is_lost() => return Ok(conn.clone()),
+            LinkState::Up(_) | LinkState::None | LinkState::Down(_) => {}
         }
         self.wanted.notify_one();
         loop {
@@ -88,22 +87,22 @@ impl Link {
                 Err(_) => return Err(NetError::Timeout),
             }
             match &*way.borrow_and_update() {
-                Way::Up(conn) if !conn.is_lost() => return Ok(conn.clone()),
-                Way::Down(error) => return Err(error.clone()),
-                Way::Up(_) | Way::None => {}
+                LinkState::Up(conn) if !conn.is_lost() => return Ok(conn.clone()),
+                LinkState::Down(error) => return Err(error.clone()),
+                LinkState::Up(_) | LinkState::None => {}
             }
         }
     }
 }
 
-/// Keeps the connection as long as the link lives.
+/// Maintains the connection until the link is dropped.
 async fn keep(
     dialer: Arc<Dialer>,
     node: u64,
     endpoint: Endpoint,
     lane: Lane,
     wanted: Arc<Notify>,
-    way: watch::Sender<Way>,
+    way: watch::Sender<LinkState>,
 ) {
     let mut backoff = BACKOFF_FIRST;
     loop {
@@ -123,21 +122,21 @@ async fn keep(
         match outcome {
             Ok((conn, identity)) => {
                 backoff = BACKOFF_FIRST;
-                way.send_replace(Way::Up(conn.clone()));
+                way.send_replace(LinkState::Up(conn.clone()));
                 let why = tokio::select! {
                     biased;
                     why = conn.lost() => why,
-                    why = dialer.disowned(identity.as_ref()) => {
+                    why = dialer.identity_invalidated(identity.as_ref()) => {
                         conn.close(why);
                         why.to_owned()
                     }
                 };
                 tracing::debug!(node, ?lane, why, "connection lost");
-                way.send_replace(Way::None);
+                way.send_replace(LinkState::None);
             }
             Err(error) => {
                 tracing::debug!(node, ?lane, %error, "no connection");
-                way.send_replace(Way::Down(error));
+                way.send_replace(LinkState::Down(error));
                 sleep(backoff).await;
                 backoff = (backoff * 2).min(BACKOFF_MAX);
             }
@@ -146,8 +145,8 @@ async fn keep(
 }
 
 impl Dialer {
-    /// Resolves with the reason when the other side of a connection does not count any more for who it proved to be.
-    async fn disowned(&self, identity: Option<&PeerIdentity>) -> &'static str {
+    /// Resolves with the reason when the remote identity becomes invalid: untrusted, expired or replaced.
+    async fn identity_invalidated(&self, identity: Option<&PeerIdentity>) -> &'static str {
         let Some(identity) = identity else {
             return std::future::pending().await;
         };
@@ -155,7 +154,7 @@ impl Dialer {
         loop {
             let look = async {
                 match identity.not_after_s {
-                    Some(_) => sleep(EXPIRY_LOOK).await,
+                    Some(_) => sleep(EXPIRY_CHECK_INTERVAL).await,
                     None => std::future::pending().await,
                 }
             };
@@ -190,16 +189,16 @@ impl Dialer {
             .dial(&target)
             .await
             .map_err(|e| NetError::Unreachable(format!("{}: {e}", target.address)))?;
-        let good = still_good(info.identity.as_ref(), self.clock.wall_ms() / 1000);
+        let good = check_not_expired(info.identity.as_ref(), self.clock.wall_ms() / 1000);
         let found = good.and_then(|()| node_of(&self.own, info.identity.as_ref()));
         match found.and_then(|found| self.lives.judge_key(found, info.identity.as_ref()).map(|()| found)) {
             Ok(found) if found == expected => {}
             Ok(found) => {
-                return Err(NetError::Unreachable(format!("node {found} answers there, not {node}")));
+                return Err(NetError::Unreachable(format!("the address belongs to node {found}, not {node}")));
             }
             Err((code, detail)) => {
                 return Err(NetError::Unreachable(format!(
-                    "who answers there is refused ({code}): {detail}"
+                    "the certificate at that address is refused ({code}): {detail}"
                 )));
             }
         }
@@ -220,7 +219,7 @@ impl Dialer {
         let hello = Frame {
             id: SPOKEN.highest.into(),
             message: hello,
-            parts: self.lives.own.told().to_parts(),
+            parts: self.lives.own.to_report().to_parts(),
         };
         frame::write(stream, &hello).await.map_err(lost)?;
         stream.flush().await.map_err(lost)?;
@@ -228,13 +227,13 @@ impl Dialer {
         let parts = answer.as_ref().map(|frame| frame.parts.clone()).unwrap_or_default();
         match answer.map(|frame| frame.message) {
             Some(Message::Welcome { protocol }) if SPOKEN.contains(protocol) => {
-                self.refused_by.forgive(to);
+                self.refused_by.clear(to);
                 let (life, question) = parts.split_at(parts.len().min(1));
                 let life = Life::of_parts(life);
                 let verdict = life.and_then(|life| self.lives.judge(statemachine::NodeId(to), &life));
                 verdict.map_err(|(code, detail)| {
-                    tracing::warn!(node = to, %code, detail, "this node does not speak with another");
-                    NetError::Unreachable(format!("it is not spoken to ({code}): {detail}"))
+                    tracing::warn!(node = to, %code, detail, "refused another node's data directory");
+                    NetError::Unreachable(format!("this node refuses it ({code}): {detail}"))
                 })?;
                 if let Some(answer) = vouch::answer(&self.lives, self.own.node, to, question) {
                     frame::write(stream, &Frame::new(0, answer)).await.map_err(lost)?;
@@ -251,7 +250,7 @@ impl Dialer {
                 tracing::warn!(node = to, %code, detail, "another node refuses this one");
                 Err(NetError::Refused { code, detail })
             }
-            Some(_) => Err(NetError::Protocol("the hello was answered with something else".into())),
+            Some(_) => Err(NetError::Protocol("unexpected response to the hello".into())),
             None => Err(NetError::Lost("closed before the hello was answered".into())),
         }
     }

@@ -1,7 +1,7 @@
-//! What nodes say to each other.
+//! Messages of the node-to-node protocol.
 //!
-//! The order of variants and fields is the encoding: new variants go to the end, with a new [version](super::version), and
-//! are sent only to nodes that speak it.
+//! The order of variants and fields defines the encoding. Add new variants at the end, with a new
+//! [version](super::version), and send them only to nodes that support it.
 
 use std::fmt;
 
@@ -16,7 +16,7 @@ use crate::types::{Endpoint, LogIdRow, VoteRow};
 /// Number of variants of [`Message`].
 const MESSAGES: u32 = 31;
 
-/// What a connection is used for.
+/// The purpose of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash, Serialize, Deserialize)]
 pub(crate) enum Lane {
     Append,
@@ -24,7 +24,7 @@ pub(crate) enum Lane {
     Snapshot,
 }
 
-/// A request, or an answer to one.
+/// A request or response.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) enum Message {
     /// The first frame of a connection.
@@ -40,13 +40,13 @@ pub(crate) enum Message {
     Welcome {
         protocol: u32,
     },
-    /// The connection is refused, or ended, and closed.
+    /// Refuses or terminates the connection, which is then closed.
     Refused {
         code: RefusalCode,
         detail: String,
     },
-    /// Entries; their rows are the parts. `session` numbers the append streams of a connection:
-    /// after an error the rest of the session is void.
+    /// Appends entries, whose rows are the parts. `session` identifies an append stream on the connection. After an
+    /// error, the rest of the session is ignored.
     Append {
         session: u64,
         vote: VoteRow,
@@ -65,23 +65,23 @@ pub(crate) enum Message {
         granted: bool,
         last: Option<LogIdRow>,
     },
-    /// Take over leadership.
+    /// Asks the receiver to take over leadership.
     Transfer {
         from: VoteRow,
         to: u64,
         last: Option<LogIdRow>,
     },
     Transferred(TransferOutcome),
-    /// From which log index on does a read see everything acknowledged before now?
+    /// Requests the log index that covers all writes acknowledged so far.
     ReadIndex,
     ReadIndexIs {
         index: u64,
     },
-    /// A snapshot begins. `current` describes it.
+    /// Starts the snapshot that `current` describes.
     SnapshotBegin {
         current: Current,
     },
-    /// Rows; the chunk is the only part.
+    /// Snapshot rows. The chunk is the only part.
     SnapshotChunk {
         number: u64,
     },
@@ -90,44 +90,43 @@ pub(crate) enum Message {
         chunks: u64,
         vote: VoteRow,
     },
-    /// The begin or the chunk was taken.
+    /// Acknowledges the start of a snapshot, or a chunk.
     SnapshotTaken,
     SnapshotInstalled {
         vote: VoteRow,
     },
-    /// An entry to propose, from a node that does not lead; the leader stamps it. The entry is
-    /// the only part.
+    /// Forwards a proposal to the leader, which stamps it. The entry is the only part.
     Propose {
         patience_ms: u64,
     },
-    /// It was committed and applied.
+    /// The proposal was committed and applied.
     Proposed {
         log_index: u64,
         revision: Option<u64>,
     },
-    /// It certainly was not, and will not be, applied.
+    /// The proposal was not applied, and never will be.
     NotProposed {
         reason: String,
     },
-    /// The request was understood and could not be done.
+    /// The request was understood but failed.
     Failed {
         reason: String,
     },
-    /// How are you? And what is your digest at this revision?
+    /// Requests the receiver's vitals, with its digest at this revision.
     Checkup {
         revision: u64,
     },
     CheckedUp(Vitals),
-    /// Take the sender in, who is no member yet.
+    /// Requests membership for the sender.
     Join {
         secret: Secret,
         endpoint: Endpoint,
     },
-    /// It is a member now. These are all.
+    /// The sender is now a member. Lists all members.
     Joined {
         members: Vec<(u64, Endpoint)>,
     },
-    /// Another node leads, and decides; where it is, if that is known.
+    /// The receiver is not the leader. Names the leader if known.
     JoinElsewhere {
         leader: Option<(u64, Endpoint)>,
     },
@@ -135,12 +134,12 @@ pub(crate) enum Message {
         refusal: JoinRefusal,
         detail: String,
     },
-    /// The message with this number is of a later version and not known to the node that sends this back. Decoding puts it
-    /// in the place of such a message.
+    /// The responder does not know this message number, which belongs to a later version. The decoder also returns this
+    /// variant in place of an unknown message.
     Unsupported {
         message: u32,
     },
-    /// Shows that the sender is a member, to a node that has not heard of it: see [`vouch`](super::vouch). Not answered.
+    /// Proves the sender's membership to a node that does not know it: see [`vouch`](super::vouch). Has no response.
     Vouch {
         sequence: u64,
         proof: Hash,
@@ -159,7 +158,7 @@ pub(crate) enum Message {
 }
 
 impl Message {
-    /// Decodes a message. One of a later version comes back as [`Message::Unsupported`].
+    /// Decodes a message. Returns [`Message::Unsupported`] for a message of a later version.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, codec::Error> {
         match codec::variant(Format::Wire, bytes) {
             Some(message) if message >= MESSAGES => Ok(Self::Unsupported { message }),
@@ -168,7 +167,7 @@ impl Message {
     }
 }
 
-/// What a join token proves its bearer by. Never shown.
+/// The secret of a join token. Never printed.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Secret(pub Vec<u8>);
 
@@ -178,7 +177,7 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// What came of an append.
+/// The result of an append.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum AppendOutcome {
     /// Durable up to here.
@@ -189,7 +188,7 @@ pub(crate) enum AppendOutcome {
     HigherVote(VoteRow),
 }
 
-/// What came of a leadership transfer.
+/// The result of a leadership transfer.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum TransferOutcome {
     Accepted,
@@ -206,13 +205,13 @@ pub(crate) enum TransferOutcome {
 /// A node's report of its own health.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Vitals {
-    /// Its wall clock when it was asked, ms since 1970.
+    /// Its wall clock at the request's arrival, in ms since 1970.
     pub wall_ms: u64,
-    /// How long it took to answer, on its own monotonic clock.
+    /// Its processing time in ms, on its own monotonic clock.
     pub held_ms: u64,
-    /// Its digest at the revision that was asked about. `None` where it is behind, or that is too long ago.
+    /// Its digest at the requested revision. `None` if the node is behind, or the revision is too old.
     pub digest: Option<Hash>,
-    /// The last revision that it has applied; 0 while it is being rebuilt, since it has no vote until then.
+    /// Its last applied revision. 0 while it is being rebuilt, because it cannot vote then.
     pub revision: u64,
     /// The free space on its disk. `None` before it was measured.
     pub free_bytes: Option<u64>,
@@ -222,25 +221,25 @@ pub struct Vitals {
     pub corrupt: Option<String>,
 }
 
-/// Why a cluster does not take a node in.
+/// The reason for rejecting a join request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash, Serialize, Deserialize)]
 pub enum JoinRefusal {
     /// The node was not invited, or its secret is wrong.
     TokenInvalid,
-    /// The token's time is over.
+    /// The token has expired.
     TokenExpired,
     /// A node with other endpoints has used the token.
     TokenUsed,
     /// A member with its id has other endpoints.
     MemberExists,
-    /// The node was removed for good.
+    /// The node was permanently removed.
     NodeRemoved,
     /// The request is malformed.
     Malformed,
 }
 
 impl JoinRefusal {
-    /// The name by which it is documented.
+    /// Returns the documented error code.
     pub fn code(self) -> &'static str {
         match self {
             Self::TokenInvalid => "join_token_invalid",
@@ -259,7 +258,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_of_later_versions_are_told_from_damaged_ones() {
+    fn unknown_messages_are_distinguished_from_corrupt_ones() {
         let last = Message::CheckupSeeded {
             revision: 1,
             seeded_at: 2,
@@ -268,7 +267,7 @@ mod tests {
         assert_eq!(codec::variant(Format::Wire, &bytes), Some(MESSAGES - 1));
         assert_eq!(Message::decode(&bytes), Ok(last));
         for message in [MESSAGES, 250, 70_000] {
-            let later = codec::encode(Format::Wire, &(message, "fields that nobody knows"));
+            let later = codec::encode(Format::Wire, &(message, "unknown fields"));
             assert_eq!(Message::decode(&later), Ok(Message::Unsupported { message }));
         }
         assert!(Message::decode(&bytes[..bytes.len() - 1]).is_err());

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use statemachine::NodeId;
 
-/// Whom a node without a membership speaks with; `None`: every node of its cluster.
+/// The nodes that a node without a membership accepts. `None` accepts every node of its cluster.
 #[derive(Clone, Default)]
 pub(crate) struct Pins(Arc<Mutex<Option<BTreeSet<u64>>>>);
 
@@ -20,7 +20,7 @@ impl Pins {
         self.0.lock().as_ref().is_none_or(|nodes| nodes.contains(&node.0))
     }
 
-    /// Notes nodes that a pinned one vouches for.
+    /// Adds nodes that a pinned node has named.
     pub(super) fn add(&self, nodes: impl IntoIterator<Item = u64>) {
         if let Some(pinned) = &mut *self.0.lock() {
             pinned.extend(nodes);

@@ -26,7 +26,7 @@ impl Pool {
         }
     }
 
-    /// The link to a node, which is to be found at `endpoint`.
+    /// Returns the link to a node at `endpoint`, creating it if needed.
     pub(crate) fn link(&self, node: u64, endpoint: &Endpoint, lane: Lane) -> Arc<Link> {
         let mut links = self.links.lock();
         match links.get(&(node, lane)) {

@@ -7,7 +7,7 @@ use tokio::sync::watch;
 
 use crate::net::identity::RefusalCode;
 
-/// The nodes that will have nothing to do with this one, and why: it was removed, or its data is an old copy.
+/// The nodes that refuse this node, with the reason: it was removed, or its data is a stale copy.
 #[derive(Clone)]
 pub(crate) struct RefusedBy {
     nodes: Arc<watch::Sender<BTreeMap<u64, RefusalCode>>>,
@@ -25,8 +25,8 @@ impl RefusedBy {
             .send_if_modified(|nodes| nodes.insert(node, code) != Some(code));
     }
 
-    /// Notes that a node has to do with this one.
-    pub(crate) fn forgive(&self, node: u64) {
+    /// Records that a node accepts this node.
+    pub(crate) fn clear(&self, node: u64) {
         self.nodes.send_if_modified(|nodes| nodes.remove(&node).is_some());
     }
 

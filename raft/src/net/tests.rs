@@ -1,4 +1,4 @@
-//! The node-to-node port as another node, or somebody who is none, meets it: messages by hand.
+//! Tests the node-to-node port with hand-written messages from members and non-members.
 
 mod keys;
 mod senders;
@@ -27,7 +27,7 @@ use crate::testing::{Disks, Network, SystemClock, endpoint, identity, start_node
 use crate::types::{LogIdRow, VoteRow};
 use crate::{Config, Endpoint, Error, Handle};
 
-/// For whatever takes an election and a slow machine.
+/// Timeout that allows for an election on a slow machine.
 const SOON: Duration = Duration::from_secs(20);
 
 fn soon() -> Instant {
@@ -75,12 +75,12 @@ struct World {
 }
 
 impl World {
-    /// `n` voters, one of which leads; the mesh is initialized.
+    /// Starts `n` voters, waits for a leader, and initializes the mesh.
     async fn start(n: u64, config: Config) -> Self {
         Self::start_at(statemachine::FEATURE_LEVEL, n, config).await
     }
 
-    /// As [`World::start`], at a feature level.
+    /// Like [`World::start`], at a feature level.
     async fn start_at(feature_level: u32, n: u64, config: Config) -> Self {
         let mut world = Self {
             network: Network::default(),
@@ -104,7 +104,7 @@ impl World {
         world
     }
 
-    /// Starts a node, on the disks it has.
+    /// Starts a node on its existing disks.
     async fn boot(&mut self, node: u64) {
         let engines = self.disks.entry(node).or_default().open();
         let handle = start_node(&self.network, node, engines, self.config.clone()).await;
@@ -123,12 +123,12 @@ impl World {
             if let Some(leader) = self.nodes.values().find(leads) {
                 return leader.clone();
             }
-            assert!(Instant::now() < deadline, "nobody leads");
+            assert!(Instant::now() < deadline, "no leader");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
 
-    /// The others, by number.
+    /// Returns the ids of the other nodes.
     fn besides(&self, leader: &Handle) -> Vec<u64> {
         let all = self.nodes.keys().copied();
         all.filter(|node| *node != leader.node().0).collect()
@@ -147,13 +147,13 @@ impl World {
         }
     }
 
-    /// Messages from node `from`, with its certificate, to node `to` where it listens.
+    /// Opens a connection to node `to`, with the certificate of node `from`.
     fn speak(&self, from: u64, to: u64, lane: Lane) -> Line {
         Line::new(&self.network, from, to, &endpoint(to), lane)
     }
 }
 
-/// A connection of one node to another, beside those that the nodes themselves keep.
+/// A test's connection between two nodes, separate from the nodes' own.
 struct Line(Link);
 
 impl Line {
@@ -178,7 +178,7 @@ impl Line {
         conn.request(message, parts, soon()).await
     }
 
-    /// Whether it gets a vote, or a promise of one.
+    /// Returns true if the vote or pre-vote is granted.
     async fn gets_vote(&self, pre: bool, vote: VoteRow, last: Option<LogIdRow>) -> bool {
         let transfer = false;
         let ask = Message::Vote {
@@ -194,7 +194,7 @@ impl Line {
     }
 }
 
-/// Waits until something is so.
+/// Waits until a condition holds.
 async fn until(what: &str, mut so: impl FnMut() -> bool) {
     let deadline = soon();
     while !so() {

@@ -18,7 +18,7 @@ use crate::types::{Vote, VoteRow};
 
 /// Why a snapshot was not sent.
 pub(crate) enum SendError {
-    /// The other node, or the way there.
+    /// The network or the receiver failed.
     Net(NetError),
     /// The rows could not be read.
     Local(EngineError),
@@ -30,7 +30,7 @@ impl From<NetError> for SendError {
     }
 }
 
-/// Holds sending down to a rate. What was not used of it is lost: there are no bursts after a wait for the receiver.
+/// Rate limiter for chunks. Unused budget does not accumulate, so there is no burst after waiting for the receiver.
 struct Pace {
     bytes_per_s: u64,
     next: Instant,
@@ -44,7 +44,7 @@ impl Pace {
         }
     }
 
-    /// Returns when these bytes may be sent.
+    /// Waits until these bytes may be sent.
     async fn turn(&mut self, bytes: usize) {
         sleep_until(self.next).await;
         let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
@@ -53,7 +53,7 @@ impl Pace {
     }
 }
 
-/// Sends a snapshot to node `to`. Answers with the receiver's vote once it is installed there.
+/// Sends a snapshot to node `to`. Returns the receiver's vote once the snapshot is installed.
 pub(crate) async fn send(
     (to, link): (u64, &Link),
     vote: Vote,
@@ -72,7 +72,7 @@ pub(crate) async fn send(
     };
     expect_taken(conn.request(begin, Vec::new(), soon()).await?)?;
     let mut number = 0;
-    // One chunk is on its way while the one before is being written there.
+    // Keeps one chunk in flight while the receiver writes the previous one.
     let mut before = None;
     let mut pace = Pace::new(limits.snapshot_bytes_per_s);
     while let Some(chunk) = outgoing.next().await.map_err(SendError::Local)? {
@@ -100,14 +100,14 @@ pub(crate) async fn send(
             outgoing.hold.installed();
             Ok(vote.into())
         }
-        other => Err(NetError::Protocol(format!("unexpected answer {other:?}")).into()),
+        other => Err(NetError::Protocol(format!("unexpected response {other:?}")).into()),
     }
 }
 
 fn expect_taken(answer: Message) -> Result<(), NetError> {
     match answer {
         Message::SnapshotTaken => Ok(()),
-        other => Err(NetError::Protocol(format!("unexpected answer {other:?}"))),
+        other => Err(NetError::Protocol(format!("unexpected response {other:?}"))),
     }
 }
 
@@ -122,7 +122,7 @@ impl Receiver {
         Self { shared, stage: None }
     }
 
-    /// Begins anew; what came before on this connection is dropped.
+    /// Starts a transfer, and discards any unfinished one on this connection.
     pub(crate) async fn begin(&mut self, current: Current) -> Result<(), String> {
         tracing::info!(applied = ?current.applied, "a snapshot begins");
         self.stage = None;
@@ -131,7 +131,7 @@ impl Receiver {
         Ok(())
     }
 
-    /// Removes the rows of transfers that were given up.
+    /// Removes the rows of abandoned transfers.
     async fn clean(&self) -> Result<(), String> {
         let shared = self.shared.clone();
         self.run(move || shared.forget_retired().map_err(StageError::Engine))
@@ -139,7 +139,7 @@ impl Receiver {
     }
 
     pub(crate) async fn chunk(&mut self, number: u64, parts: Vec<Bytes>) -> Result<(), String> {
-        let [chunk] = <[Bytes; 1]>::try_from(parts).map_err(|_| "a chunk is one part".to_owned())?;
+        let [chunk] = <[Bytes; 1]>::try_from(parts).map_err(|_| "a chunk must have exactly one part".to_owned())?;
         let mut stage = self.stage.take().ok_or("no snapshot has begun")?;
         let work = move || stage.chunk(number, &chunk).map(|()| stage);
         match self.run(work).await {
@@ -170,9 +170,9 @@ impl Receiver {
         let outcome = self.shared.threads.run(work).await.map_err(|e| e.to_string())?;
         outcome.map_err(|error| {
             match &error {
-                // A full or failing disk stops this node, whatever it was doing.
+                // A full or failing disk always stops this node.
                 StageError::Engine(error) => self.shared.fatal.engine(error),
-                StageError::Refused(why) => tracing::warn!(why, "a snapshot is refused"),
+                StageError::Refused(why) => tracing::warn!(why, "snapshot refused"),
             }
             error.to_string()
         })
@@ -184,14 +184,14 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn chunks_leave_at_the_rate_and_never_faster_after_a_wait() {
+    async fn chunks_are_rate_limited_without_burst_after_wait() {
         let began = Instant::now();
         let mut pace = Pace::new(1_000);
         pace.turn(500).await;
         assert_eq!(began.elapsed(), Duration::ZERO, "the first one need not wait");
         pace.turn(500).await;
         assert_eq!(began.elapsed().as_millis(), 500);
-        // The receiver took its time. It is not made up for.
+        // A slow receiver does not earn a burst.
         tokio::time::sleep(Duration::from_secs(10)).await;
         pace.turn(500).await;
         pace.turn(500).await;

@@ -1,8 +1,8 @@
-//! Versions of the node-to-node protocol, and how two nodes agree on one.
+//! Version negotiation of the node-to-node protocol.
 //!
 //! A hello offers a range: the lowest version in its message, the highest as the id of its frame. The welcome names the
-//! highest version that both nodes speak. Nodes that speak version 1 alone send the id 0, compare the lowest version
-//! with theirs and send the id back, so they see what they expect.
+//! highest common version. Version 1 nodes send the id 0, compare the lowest version with theirs and echo the id, so
+//! they stay compatible.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +13,7 @@ pub(crate) struct Versions {
     pub highest: u32,
 }
 
-/// The versions that this program speaks.
+/// The versions that this program supports.
 ///
 /// | version | adds |
 /// |---|---|
@@ -22,7 +22,7 @@ pub(crate) struct Versions {
 pub(crate) const SPOKEN: Versions = Versions { lowest: 1, highest: 2 };
 
 impl Versions {
-    /// The range that a hello offers.
+    /// Returns the range that a hello offers.
     pub(crate) fn offered(protocol: u32, frame_id: u64) -> Self {
         let highest = u32::try_from(frame_id).unwrap_or(u32::MAX);
         Self {
@@ -31,7 +31,7 @@ impl Versions {
         }
     }
 
-    /// The highest version in both ranges.
+    /// Returns the highest version in both ranges.
     pub(crate) fn agree(self, other: Self) -> Option<u32> {
         let highest = self.highest.min(other.highest);
         (highest >= self.lowest.max(other.lowest)).then_some(highest)

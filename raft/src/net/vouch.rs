@@ -1,11 +1,11 @@
-//! Tells members that this node has not heard of from nodes that merely hold a certificate (docs/adr/0015).
+//! Distinguishes members that this node does not know yet from nodes that only hold a certificate (docs/adr/0015).
 //!
-//! A follower that was away does not know the members that were added since, and one of them may lead by now. Only
-//! members receive the cluster's own audit chain, with the log or with a snapshot. So a sender that can hash the chain at
-//! an entry which this node has too was let in by members.
+//! A follower that was down does not know the members added since, and one of them may now lead. Only members receive
+//! the cluster's audit chain, through the log or a snapshot. So a sender proves its membership by hashing the chain at
+//! an entry that this node also has.
 //!
-//! The welcome asks an unknown sender for it, and the sender answers with [`Message::Vouch`] before anything else. Until
-//! then the connection is good for a request to join, and for nothing that Raft goes by.
+//! The welcome challenges an unknown sender, which responds with [`Message::Vouch`] before any other message. Until
+//! then, the connection accepts a join request but no Raft messages.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -16,19 +16,19 @@ use crate::net::life::Lives;
 use crate::net::message::Message;
 use crate::state::view::View;
 
-/// Part of a welcome: the number of entries that the asking node has of the chain.
+/// The challenge in a welcome: the length of the challenger's chain.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Question {
     pub sequence: u64,
 }
 
-/// Hash over the chain at an entry, of use only to this sender and for this receiver.
+/// Hashes the chain at an entry, bound to this sender and receiver.
 pub(crate) fn proof(chain: Hash, sequence: u64, from: NodeId, to: NodeId) -> Hash {
     let [sequence, from, to] = [sequence, from.0, to.0].map(u64::to_be_bytes);
     audit::request_hash(&[b"meshkit-vouch-v1", &chain.0, &sequence, &from, &to])
 }
 
-/// The chain's hash after an entry; none where the entry is not there, or cannot be read.
+/// Returns the chain's hash after an entry, or `None` if the entry is missing or unreadable.
 pub(crate) fn chain_at(view: &View, sequence: u64) -> Option<Hash> {
     view.inner.history.cluster_chain(sequence).unwrap_or_else(|error| {
         tracing::error!(%error, sequence, "the cluster's audit chain could not be read");
@@ -36,7 +36,8 @@ pub(crate) fn chain_at(view: &View, sequence: u64) -> Option<Hash> {
     })
 }
 
-/// Answers what a welcome asks. None where it asks nothing, or where this node has nothing to show yet.
+/// Builds the response to a welcome's challenge. Returns `None` if there is no challenge, or this node has no chain
+/// yet.
 pub(super) fn answer(lives: &Lives, from: NodeId, to: u64, question: &[Bytes]) -> Option<Message> {
     let question: Question = codec::decode(Format::Wire, question.first()?).ok()?;
     let view = lives.known.as_ref()?.view();

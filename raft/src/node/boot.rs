@@ -22,14 +22,14 @@ pub struct Boot {
     pub state: Arc<dyn Engine>,
     /// Its clock.
     pub clock: Arc<dyn Clock>,
-    /// How it reaches other nodes.
+    /// Opens connections to other nodes.
     pub dial: Arc<dyn Dial>,
     /// The endpoint that other nodes connect to.
     pub listen: Box<dyn Listen>,
-    /// All randomness of consensus follows from this. Random in production.
+    /// Seeds all randomness of consensus. Random in production.
     pub seed: u64,
     /// The life of the data directory that it runs on.
     pub incarnation: Incarnation,
-    /// The only nodes that it speaks with as long as it has no membership; `None`: every node of its cluster.
+    /// The only nodes that it accepts until it has a membership. `None` accepts every node of its cluster.
     pub pinned: Option<Vec<NodeId>>,
 }

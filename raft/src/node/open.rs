@@ -70,7 +70,7 @@ impl Opening {
     }
 }
 
-/// Runs the log writer where it may block. The receiver resolves when it has ended.
+/// Runs the log writer on a thread that may block. The receiver resolves when the writer has ended.
 pub(crate) fn run_writer(writer: LogWriter, threads: Threads) -> oneshot::Receiver<()> {
     let (done, is_done) = oneshot::channel();
     let run = async move {
@@ -78,8 +78,8 @@ pub(crate) fn run_writer(writer: LogWriter, threads: Threads) -> oneshot::Receiv
         done.send(()).ok();
     };
     match threads {
-        // A thread of the runtime's, so that a runtime that shuts down waits for it however the node ended: a node whose
-        // start fails has nobody else who would, and nobody may be in a store when the process ends.
+        // Uses a runtime thread, so that runtime shutdown waits for it even if the node failed to start. No thread may
+        // use a store when the process exits.
         Threads::Own => drop(tokio::task::spawn_blocking(move || futures::executor::block_on(run))),
         Threads::Inline => {
             spawn(run);

@@ -34,7 +34,7 @@ use crate::server::Server;
 use crate::state::health::Soundness;
 use crate::state::publish::Publisher;
 use crate::state::scrub;
-use crate::status::watchdog::Watched;
+use crate::status::watchdog::StatusMonitor;
 use crate::status::{Status, serving};
 
 impl Node {
@@ -67,7 +67,7 @@ impl Node {
         let lead = Arc::new(Lead::new(own, raft.clone(), publisher.clone(), timing.clone()));
         let (proposer, submitter) = Proposer::new(lead, boot.clock.clone(), fatal.clone(), config.proposals.clone());
         let (campaign, proposer) = (Arc::new(campaign), Arc::new(proposer));
-        let watched = Watched::new(proposer.clone(), campaign.clone(), machine.clone(), pool.clone());
+        let watched = StatusMonitor::new(proposer.clone(), campaign.clone(), machine.clone(), pool.clone());
         let (mode, queue, lease) = (config.reads, config.reads_waiting, proposer.lease.clone());
         let (reads, read_rounds) = Reads::new(raft.clone(), pool.clone(), mode, queue, timing.clone(), lease);
         let (status_sender, status) = watch::channel(watched.status());
@@ -122,7 +122,7 @@ impl Node {
         } = self;
         let (state, health) = (&self.machine.shared, &self.soundness.health);
         let (recovery, contacts) = (self.recovery.clone(), timing.contacts.clone());
-        let (leader_check, heard) = (self.watched.leader_check.clone(), self.campaign.heard.clone());
+        let (leader_check, leader_contact) = (self.watched.leader_check.clone(), self.campaign.leader_contact.clone());
         let purger = Purger {
             raft: raft.clone(),
             log,
@@ -137,7 +137,7 @@ impl Node {
         self.spawn(self.watched.clone().run(status));
         self.spawn(recovery.run(raft.clone(), reads.clone(), self.publisher.clone()));
         self.spawn(contacts.run(self.own.node, raft.clone(), self.pool.clone()));
-        self.spawn(leader_check.run(raft.clone(), reads.clone(), heard, timing.clone()));
+        self.spawn(leader_check.run(raft.clone(), reads.clone(), leader_contact, timing.clone()));
         self.spawn(self.lead.clone().run());
         self.spawn(self.campaign.clone().run());
         self.spawn(scrub::run(state.clone(), health.clone(), self.config.scrub));
@@ -164,7 +164,7 @@ impl Node {
             recovery: self.recovery.clone(),
             soundness: self.soundness.clone(),
             examiner: self.examiner.clone(),
-            heard: self.campaign.heard.clone(),
+            leader_contact: self.campaign.leader_contact.clone(),
             timing: self.timing.clone(),
             limits: self.config.net.clone(),
             refusals: self.refusals.clone(),

@@ -1,4 +1,4 @@
-//! The marker row in each store: which format it has, and whose it is.
+//! The marker row in each store, which records its format and owner.
 
 use serde::{Deserialize, Serialize};
 use statemachine::codec::{self, Format};
@@ -19,12 +19,12 @@ struct Marker {
     node: u64,
 }
 
-/// Checks that both stores belong to this node, or makes new ones its own. A new log store is
-/// marked as not recovered: see [`recovery`](crate::consensus::recovery).
+/// Checks that both stores belong to this node, and claims new ones. A new log store is marked as recovering: see
+/// [`recovery`](crate::consensus::recovery).
 ///
 /// # Errors
-/// [`EngineError::Foreign`] says whose it is; [`EngineError::Corrupt`] when a marker is damaged, or
-/// when there is a state and its log is gone.
+/// [`EngineError::Foreign`] names the actual owner. [`EngineError::Corrupt`] if a marker is damaged, or if a state
+/// exists without its log.
 pub(crate) fn claim(log: &dyn Engine, state: &dyn Engine, own: &Identity) -> Result<(), EngineError> {
     let (has_log, has_state) = (is_own(log, Store::Log, own)?, is_own(state, Store::State, own)?);
     if has_state && !has_log {
@@ -68,7 +68,7 @@ fn marked(store: Store, own: &Identity) -> Batch {
     batch
 }
 
-/// Whether a store is this node's already; `false` for a new one.
+/// Returns true if a store belongs to this node, and false if it is new.
 fn is_own(engine: &dyn Engine, store: Store, own: &Identity) -> Result<bool, EngineError> {
     let (table, marker) = (table_of(store), marker(store, own));
     let Some(row) = engine.get(table, KEY)? else {

@@ -1,8 +1,8 @@
-//! A new cluster on the state of a backup.
+//! Forms a new cluster from a backup.
 //!
-//! The restored state stands where a new cluster's first membership does, at index 0 of the log: to consensus the cluster
-//! has just been formed, and its other nodes, which are empty, get the state as a snapshot. `RestoreMesh` is applied to
-//! it before anything else can be, by the same `apply` as every other command.
+//! The restored state is placed at log index 0, like a new cluster's first membership. To Raft the cluster is newly
+//! formed, and its other, empty nodes receive the state as a snapshot. `RestoreMesh` is applied first, by the same
+//! `apply` as every other command.
 //!
 //! If the mesh has several clusters, one of them may know a longer history. The new cluster then begins no timeline and
 //! starts fenced.
@@ -26,42 +26,42 @@ use crate::types::{Endpoint, LogIdRow, MembershipRow, StoredMembershipRow};
 /// The generation that is written: the first of a new store.
 const GENERATION: u32 = 1;
 
-/// Where a cluster's first membership stands.
+/// The log id of a cluster's first membership.
 const FIRST: LogIdRow = LogIdRow { term: 0, index: 0 };
 
 /// Why a backup could not be restored.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
-    /// The disk failed, or what was written does not add up.
+    /// The disk failed, or the written rows are inconsistent.
     #[error(transparent)]
     Engine(#[from] EngineError),
-    /// The mesh refuses to be restored so.
+    /// The state machine rejected the restore.
     #[error("{}", .0.detail())]
     Rejected(Rejection),
 }
 
-/// A restore under way. The directory is of no use before [`Restore::finish`] has returned.
+/// A restore in progress. The directory is unusable until [`Restore::finish`] has returned.
 pub struct Restore {
     log: Arc<dyn Engine>,
     state: Arc<dyn Engine>,
 }
 
-/// What a restore came to.
+/// The result of a restore.
 #[derive(Debug)]
 pub struct Restored {
-    /// Where the restored history ends: the backup's position.
+    /// The backup's position, at which the restored history ends.
     pub from: Position,
     /// The position of `RestoreMesh`; equal to `from` if the cluster is fenced.
     pub to: Position,
-    /// The state after it.
+    /// The state after the restore.
     pub state: State,
 }
 
 impl Restore {
-    /// Begins on two new, empty stores. Blocks, as everything here does.
+    /// Starts a restore on two empty stores. All methods of this type block.
     ///
     /// # Errors
-    /// The disk failed, or the stores are somebody's already.
+    /// The disk failed, or the stores are already in use.
     pub fn begin(log: Arc<dyn Engine>, state: Arc<dyn Engine>, own: &Identity) -> Result<Self, EngineError> {
         format::claim(&*log, &*state, own)?;
         if state.get(Table::StateMeta, CURRENT)?.is_some() {
@@ -81,7 +81,7 @@ impl Restore {
         let mut batch = Batch::new();
         for row in rows {
             let Some(table) = row.table() else {
-                return Err(EngineError::corrupt("backup", "a row of a table that is not known"));
+                return Err(EngineError::corrupt("backup", "a row belongs to an unknown table"));
             };
             if table == rows::Table::History {
                 let index = backup::index_rows(&row.value)
@@ -95,11 +95,11 @@ impl Restore {
         self.state.write(batch, Durability::Unlogged)
     }
 
-    /// Ends it: reads everything back, applies `proposal`, which has to be `RestoreMesh`, and forms the cluster of
-    /// `members`. If the mesh has several clusters, the new one is fenced instead of applying `proposal`.
+    /// Reads all rows back, applies `proposal`, which must be `RestoreMesh`, and forms the cluster of `members`. If the
+    /// mesh has several clusters, the new one is fenced instead of applying `proposal`.
     ///
     /// # Errors
-    /// The rows do not add up to the header, or the mesh refuses the command.
+    /// The rows do not match the header, or the command is rejected.
     pub fn finish(
         self,
         header: &Header,
@@ -136,7 +136,7 @@ impl Restore {
         self.state.flush()?;
         let mut batch = Batch::new();
         batch.put(Table::LogMeta, meta::PURGED, seal(codec::encode(Format::Raft, &FIRST)));
-        // Who forms a cluster has nothing to have known before.
+        // The founding node has nothing to recover.
         batch.delete(Table::LogMeta, recovery::KEY);
         self.log.write(batch, Durability::Synced)?;
         Ok(Restored {
@@ -167,6 +167,6 @@ fn apply_first(state: &mut State, proposal: Proposal) -> Result<Vec<rows::RowCha
         | Answer::ReplicationRefused(_)
         | Answer::Cluster(_)
         | Answer::Batch(_)
-        | Answer::Seed(_) => Err(EngineError::corrupt("backup", "a command was not answered as one").into()),
+        | Answer::Seed(_) => Err(EngineError::corrupt("backup", "the restore command returned an unexpected result").into()),
     }
 }

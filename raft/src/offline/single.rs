@@ -1,9 +1,9 @@
-//! One node goes on alone after a majority of its cluster was lost for good.
+//! Recovers a cluster as a single node after the permanent loss of its majority.
 //!
-//! Works on the stores of a node that does not run. Everything in this node's log is kept, and a new membership, this
-//! node alone, is put behind it, under a term of its own. What the lost nodes acknowledged among themselves and this one
-//! never received is gone: that is why `RecoverMesh` begins a new timeline, and why the lost nodes may not come back.
-//! If the mesh has other clusters, they may still have those writes. The cluster then begins no timeline and starts fenced.
+//! Works on the stores of a stopped node. The whole log is kept, and a membership of only this node is appended in a
+//! new term. Writes that the lost nodes acknowledged but this node never received are lost. So `RecoverMesh` begins a
+//! new timeline, and the lost nodes may not rejoin. If the mesh has other clusters, they may still have those writes.
+//! The cluster then begins no timeline and starts fenced.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,18 +27,18 @@ use crate::types::{Command, Endpoint, LogId, Membership, Payload, StoredMembersh
 /// Rows read in one call to the engine.
 const SCAN_ROWS: usize = 64;
 
-/// Where a node that does not run stands.
+/// The membership and log position of a stopped node.
 #[derive(Debug)]
 pub struct Standing {
-    /// Who votes.
+    /// The voters.
     pub voters: BTreeSet<NodeId>,
     /// Every member, learners included.
     pub members: BTreeMap<NodeId, Endpoint>,
-    /// The last entry that is known to be committed: at or before it nothing is lost.
+    /// The last entry known to be committed. Nothing up to it is lost.
     pub committed: u64,
-    /// The last entry in this node's log. What was acknowledged after it is lost.
+    /// The last entry in this node's log. Later acknowledged entries are lost.
     pub last: u64,
-    /// Whether this node was being rebuilt, and so may lack what it once had.
+    /// True if this node was being rebuilt, and so may lack entries that it once had.
     pub recovering: bool,
     /// The position of the state on disk; entries after it are applied at the next start.
     pub position: Position,
@@ -50,22 +50,22 @@ pub struct Standing {
     state: State,
 }
 
-/// Who recovers a cluster, when and why.
+/// The operator, time and reason of a recovery.
 #[derive(Debug, Clone)]
 pub struct Recovered {
-    /// For both audit trails.
+    /// Recorded in both audit trails.
     pub origin: Origin,
-    /// Random.
+    /// The random id of the new timeline.
     pub timeline: TimelineId,
     /// This node's wall clock, ms since 1970.
     pub wall_ms: u64,
 }
 
 impl Standing {
-    /// Reads where a node stands. Blocks while it reads all of both stores; changes nothing that matters.
+    /// Reads both stores of a stopped node in full. Blocks, and changes neither log entries nor state.
     ///
     /// # Errors
-    /// The stores are damaged, or another's.
+    /// The stores are damaged, or belong to another node.
     pub fn read(log: &dyn Engine, state_store: &dyn Engine, own: &Identity) -> Result<Self, EngineError> {
         format::claim(log, state_store, own)?;
         let (current, mut state) = state::load::open(state_store)?;
@@ -105,7 +105,7 @@ impl Standing {
         })
     }
 
-    /// A planted bug: the log goes on where it ends, also if the state is further.
+    /// Plants a bug: entries are appended at the log's end even if the state is ahead of it.
     #[cfg(feature = "simulation")]
     pub fn leave_gap(&mut self) {
         self.end.leave_gap();
@@ -114,12 +114,12 @@ impl Standing {
     /// Makes `own` the only member, in one synced write. Blocks.
     ///
     /// # Errors
-    /// The disk failed, or `own` is no member: then nothing was changed.
+    /// The disk failed, or `own` is not a member, in which case nothing was changed.
     pub fn force_single(&self, log: &dyn Engine, own: &Identity, recovered: Recovered) -> Result<(), EngineError> {
         let Some(endpoint) = self.members.get(&own.node) else {
             return Err(EngineError::Foreign {
                 place: "log store".to_owned(),
-                detail: format!("node {} is no member of its own cluster", own.node),
+                detail: format!("node {} is not a member of its own cluster", own.node),
             });
         };
         let term = 1 + self.vote_term.max(self.end.last.map_or(0, |id| *id.leader_id));
@@ -142,7 +142,7 @@ impl Standing {
         log.write(batch, Durability::Synced)
     }
 
-    /// What both trails are told, and the lost nodes put where they are refused.
+    /// Returns the entries that record the recovery in both trails, and list the lost nodes as removed.
     fn entries(&self, own: &Identity, recovered: &Recovered) -> Vec<Entry> {
         let Recovered {
             origin,

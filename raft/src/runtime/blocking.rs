@@ -1,16 +1,16 @@
-//! Where calls that block on a disk run.
+//! Runs blocking disk calls.
 
 use std::io;
 
-/// How a node uses threads.
+/// The threading mode of a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Hash)]
 pub enum Threads {
-    /// The log writer has a thread of its own, other disk work goes to tokio's blocking pool:
-    /// disks never hold up the network.
+    /// The log writer has a dedicated thread, and other disk work uses tokio's blocking pool. Disk calls never block
+    /// the network.
     #[default]
     Own,
-    /// Everything runs in the caller's task: for a simulation, where disks take no real time and
-    /// everything has to happen in one order.
+    /// Everything runs in the caller's task. For simulations, in which disks take no real time and the order must be
+    /// deterministic.
     Inline,
 }
 

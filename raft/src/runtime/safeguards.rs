@@ -1,10 +1,10 @@
 //! Behaviours that keep a cluster writing through slow links, partitions and full disks, and a failover safe.
 //!
-//! Each can be taken out of a node in a simulation, to check that the simulation finds the fault again.
+//! A simulation can disable each of them, to check that it then detects the fault.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 
-/// A behaviour that a simulation can take out.
+/// A behaviour that a simulation can disable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Safeguard {
     /// Heartbeats, leases and elections allow for the measured round trips.
@@ -23,17 +23,17 @@ pub enum Safeguard {
     ActiveOnlyLeases = 64,
 }
 
-/// The safeguards of one node. All are in force unless a simulation takes them out.
+/// The safeguards of one node. All are enabled unless a simulation disables them.
 #[derive(Debug, Default)]
 pub(crate) struct Safeguards(AtomicU8);
 
 impl Safeguards {
-    /// Returns whether a safeguard is in force.
+    /// Returns true if a safeguard is enabled.
     pub(crate) fn has(&self, safeguard: Safeguard) -> bool {
         self.0.load(Ordering::Relaxed) & safeguard as u8 == 0
     }
 
-    /// Takes a safeguard out for as long as the process runs.
+    /// Disables a safeguard until the process ends.
     #[cfg(feature = "simulation")]
     pub(crate) fn take_out(&self, safeguard: Safeguard) {
         self.0.fetch_or(safeguard as u8, Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! Tasks, spawned so that the randomness of everything in them follows from the node's seed.
+//! Spawns tasks whose randomness derives from the node's seed.
 
 use std::future::Future;
 
@@ -7,13 +7,13 @@ use tokio::task::JoinHandle;
 
 use crate::types::Runtime;
 
-/// Spawns a task. Only from within a node's tasks, which carry the seed.
+/// Spawns a task. Call it only from a node's own tasks, which carry the seed.
 pub(crate) fn spawn<T: Send + 'static>(future: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
     <Runtime as AsyncRuntime>::spawn(future)
 }
 
-/// Spawns a task from anywhere, also from the tasks of those who hold a handle, which carry no
-/// seed. Its randomness follows from `seed` alone.
+/// Spawns a task whose randomness derives from `seed`. Works from any task, including those of handle users, which
+/// carry no seed.
 pub(crate) fn spawn_seeded<T: Send + 'static>(
     seed: u64,
     future: impl Future<Output = T> + Send + 'static,

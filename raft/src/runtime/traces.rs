@@ -1,6 +1,6 @@
-//! The spans of proposals that are on their way on this node, so that their application is part of the same trace.
+//! Keeps the spans of in-flight proposals, so that applying a proposal joins its trace.
 //!
-//! Whoever collects traces lets the target [`TARGET`] through; where nobody does, nothing is kept here.
+//! A trace collector enables the target [`TARGET`]. Without one, no spans are kept.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,10 +10,10 @@ use parking_lot::Mutex;
 use statemachine::Entry;
 use tracing::Span;
 
-/// The target of spans that are made for traces and for nothing else.
+/// The target of spans that exist only for tracing.
 pub const TARGET: &str = "meshkit::trace";
 
-/// Proposals that are followed at once; further ones are applied outside of their traces.
+/// Maximum number of tracked proposals. Further ones are applied outside their traces.
 const FOLLOWED_MAX: usize = 4096;
 
 /// Spans by request id.
@@ -23,17 +23,17 @@ pub(crate) struct Traces(Arc<Inner>);
 #[derive(Default)]
 struct Inner {
     spans: Mutex<HashMap<String, Span>>,
-    /// How many there are: looked at for every entry that is applied.
+    /// Number of spans. Read for every applied entry, without taking the lock.
     count: AtomicUsize,
 }
 
-/// A proposal that is followed until this is dropped.
-pub(crate) struct Followed {
+/// Guard that tracks a proposal until it is dropped.
+pub(crate) struct TraceGuard {
     traces: Traces,
     request_id: String,
 }
 
-/// The span of a proposal that is made for a request; a disabled one for what the node proposes by itself.
+/// Returns the span for a request's proposal, or a disabled span for the node's own proposals.
 pub(crate) fn proposing() -> Span {
     let current = Span::current();
     if current.metadata().is_some_and(|of| of.target() == TARGET) {
@@ -44,8 +44,8 @@ pub(crate) fn proposing() -> Span {
 }
 
 impl Traces {
-    /// Follows a proposal, where anybody collects traces. Never blocks for long, never grows beyond its bound.
-    pub(crate) fn follow(&self, entry: &Entry, span: &Span) -> Option<Followed> {
+    /// Tracks a proposal if tracing is enabled. Blocks only briefly, and memory is bounded.
+    pub(crate) fn follow(&self, entry: &Entry, span: &Span) -> Option<TraceGuard> {
         let request_id = request_of(entry).filter(|_| !span.is_disabled())?;
         let mut spans = self.0.spans.lock();
         if spans.len() >= FOLLOWED_MAX || spans.contains_key(request_id) {
@@ -53,13 +53,13 @@ impl Traces {
         }
         spans.insert(request_id.to_owned(), span.clone());
         self.0.count.store(spans.len(), Ordering::Relaxed);
-        Some(Followed {
+        Some(TraceGuard {
             traces: self.clone(),
             request_id: request_id.to_owned(),
         })
     }
 
-    /// The span in which an entry is applied; a disabled one where its proposal is not followed here.
+    /// Returns the span for applying an entry, or a disabled span if its proposal is not tracked.
     pub(crate) fn applying(&self, entry: &Entry, log_index: u64) -> Span {
         if self.0.count.load(Ordering::Relaxed) == 0 {
             return Span::none();
@@ -72,7 +72,7 @@ impl Traces {
     }
 }
 
-impl Drop for Followed {
+impl Drop for TraceGuard {
     fn drop(&mut self) {
         let mut spans = self.traces.0.spans.lock();
         spans.remove(&self.request_id);

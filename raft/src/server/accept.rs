@@ -15,7 +15,7 @@ use crate::server::greet::Sender;
 use crate::server::{ACCEPT_PAUSE, LOG_TARGET, Server};
 
 impl Server {
-    /// Accepts until the task is ended.
+    /// Accepts connections until the task is aborted.
     pub(crate) async fn run(self: Arc<Self>, mut listen: Box<dyn Listen>) {
         let room = Arc::new(Semaphore::new(self.limits.connections));
         let mut connections: Vec<AbortOnDrop> = Vec::new();
@@ -38,7 +38,7 @@ impl Server {
                     }
                 },
                 Err(error) => {
-                    tracing::warn!(target: LOG_TARGET, %error, "a node connection was not accepted");
+                    tracing::warn!(target: LOG_TARGET, %error, "cannot accept a node connection");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                 }
             }
@@ -49,8 +49,8 @@ impl Server {
         match timeout(self.limits.connect_timeout, self.greet(&mut stream, &info)).await {
             Ok(Ok(Ok(sender))) => {
                 let Sender { node, lane, .. } = sender;
-                if let Err(why) = self.clone().converse(stream, &info, sender).await {
-                    tracing::debug!(target: LOG_TARGET, %node, ?lane, why, "a node connection ends");
+                if let Err(why) = self.clone().serve_connection(stream, &info, sender).await {
+                    tracing::debug!(target: LOG_TARGET, %node, ?lane, why, "node connection closed");
                 }
             }
             Ok(Ok(Err((refusal, version)))) => {

@@ -1,4 +1,4 @@
-//! Receiving appends: pipelined, answered in order.
+//! Handles pipelined appends, and responds in order.
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -20,7 +20,7 @@ pub(crate) struct Appends {
     session: Option<Session>,
 }
 
-/// An append stream of a leader. After its first failure the rest of it is void.
+/// A leader's append stream. After its first failure, the remaining requests are ignored.
 struct Session {
     number: u64,
     requests: mpsc::Sender<AppendEntriesRequest<TypeConfig>>,
@@ -47,10 +47,10 @@ impl Appends {
         }
     }
 
-    /// Hands one append to openraft. Its answer goes out when the entries are durable.
+    /// Passes one append to openraft. The response is sent once the entries are durable.
     ///
     /// # Errors
-    /// A row is damaged: the connection is not to be trusted any further.
+    /// A row is damaged, so the connection must be closed.
     pub(crate) async fn take(&mut self, id: u64, append: Append) -> Result<(), String> {
         let entries = append
             .rows
@@ -72,7 +72,8 @@ impl Appends {
             self.session = Some(self.begin(append.session));
         }
         if let Some(session) = &self.session {
-            // Both fail once the session is void: the leader was told so, and begins another.
+            // Both sends fail once the session has failed. The leader has received the failure and starts a new
+            // session.
             if session.ids.send(id).await.is_ok() {
                 session.requests.send(request).await.ok();
             }

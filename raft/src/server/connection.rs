@@ -28,7 +28,7 @@ struct Handlers {
 
 impl Server {
     /// Reads and checks frames until the connection ends. An error is the reason to log.
-    pub(super) async fn converse(
+    pub(super) async fn serve_connection(
         self: Arc<Self>,
         stream: BoxStream,
         info: &ConnInfo,
@@ -37,7 +37,7 @@ impl Server {
         let Sender {
             node,
             version,
-            is_asked,
+            is_challenged,
             ..
         } = sender;
         let mut vouched = false;
@@ -72,18 +72,19 @@ impl Server {
                 Err(_) => return Err("idle".into()),
             };
             if self.lives.judge_key(node, info.identity.as_ref()).is_err() {
-                // As when its authority is dropped: a node that has the later key connects anew with it.
+                // As with a distrusted authority, a node that has the new key reconnects with it.
                 return Err("the node's key was replaced".into());
             }
             let verdict = self
                 .not_removed(node)
-                .and_then(|()| self.still_good(info))
+                .and_then(|()| self.check_not_expired(info))
                 .and_then(|()| speaks_for_itself(node, &frame.message))
                 .and_then(|()| self.is_of_member(node, vouched, &frame.message));
             if let Err(refusal) = verdict {
-                if refusal.0 == RefusalCode::NotAMember && version >= 2 && !is_asked {
-                    // This node had no chain yet when it greeted the sender. On the next connection it asks.
-                    return Err("the sender has to show that it is a member".into());
+                if refusal.0 == RefusalCode::NotAMember && version >= 2 && !is_challenged {
+                    // This node had no chain yet when it greeted the sender. It sends the challenge on the next
+                    // connection.
+                    return Err("the sender must prove its membership".into());
                 }
                 return Err(self.end(info, refusal, version, &outgoing).await);
             }
@@ -111,7 +112,7 @@ impl Server {
         } = sender;
         match (lane, frame.message) {
             (_, Message::Unsupported { message }) => {
-                tracing::debug!(target: LOG_TARGET, %node, message, "a message of a later version of the protocol");
+                tracing::debug!(target: LOG_TARGET, %node, message, "received a message of a later protocol version");
                 let answer = Frame::new(frame.id, unsupported(message, version));
                 outgoing.send(answer).await.map_err(|e| e.to_string())?;
             }
@@ -124,7 +125,7 @@ impl Server {
                     commit,
                 },
             ) => {
-                self.hears(&vote).await;
+                self.record_leader_contact(&vote).await;
                 let append = Append {
                     session,
                     vote,
@@ -161,7 +162,7 @@ impl Server {
         Ok(())
     }
 
-    /// Says why a connection that was let in is ended. Answers what to log.
+    /// Sends a refusal on an established connection. Returns the reason to log.
     async fn end(&self, info: &ConnInfo, refusal: Refusal, version: u32, outgoing: &mpsc::Sender<Frame>) -> String {
         self.note(info, &refusal);
         let (code, detail) = refusal;
@@ -173,19 +174,19 @@ impl Server {
         said
     }
 
-    /// Lets the requests of a connection that is about to be closed be answered.
+    /// Waits for the in-flight requests of a connection that is about to close.
     async fn finish(&self, in_flight: &Semaphore) {
         let all = u32::try_from(self.limits.requests_in_flight).unwrap_or(u32::MAX);
         timeout(self.limits.request_timeout, in_flight.acquire_many(all))
             .await
             .map(drop)
             .ok();
-        // Give the writer a moment to send the answers.
+        // Give the writer a moment to send the responses.
         tokio::time::sleep(ACCEPT_PAUSE).await;
     }
 }
 
-/// The answer to a message that this program does not know, as the sender's version has it.
+/// Returns the response to an unknown message, in a form that the sender's version can decode.
 fn unsupported(message: u32, version: u32) -> Message {
     match version {
         0 | 1 => Message::Failed {
@@ -203,7 +204,7 @@ fn speaks_for_itself(node: NodeId, message: &Message) -> Result<(), Refusal> {
         _ => return Ok(()),
     };
     if vote.node != node.0 {
-        let detail = format!("node {node} speaks for node {}", vote.node);
+        let detail = format!("node {node} sent a message in the name of node {}", vote.node);
         return Err((RefusalCode::WrongNode, detail));
     }
     Ok(())

@@ -9,7 +9,7 @@ use statemachine::codec::{self, Format};
 use statemachine::{NodeId, Revision};
 use tokio::time::Instant;
 
-use crate::consensus::propose::Carried;
+use crate::consensus::propose::ForwardedProposal;
 use crate::net::keys;
 use crate::net::message::{Message, TransferOutcome};
 use crate::server::{LOG_TARGET, Server, join};
@@ -33,9 +33,9 @@ impl Server {
                 Err("this node does not campaign before it has recovered".to_owned())
             }
             Message::Transfer { .. } if self.soundness.corrupt().is_some() => {
-                Err("this node's state cannot be relied on, so it does not campaign".to_owned())
+                Err("this node cannot campaign: its state is corrupt".to_owned())
             }
-            // A node without a membership is being rebuilt, which the others learn from its answer.
+            // A node without a membership is being rebuilt. Its response reports that to the others.
             Message::Checkup { revision } | Message::CheckupSeeded { revision, .. } if !self.is_initialized() => {
                 Ok(self.checkup(revision, 0).await)
             }
@@ -95,22 +95,22 @@ impl Server {
         patience_ms: u64,
         parts: Vec<Bytes>,
     ) -> Result<Message, String> {
-        let [entry] = <[Bytes; 1]>::try_from(parts).map_err(|_| "an entry is one part".to_owned())?;
+        let [entry] = <[Bytes; 1]>::try_from(parts).map_err(|_| "an entry must have exactly one part".to_owned())?;
         let entry = codec::decode(Format::Entry, &entry).map_err(|e| e.to_string())?;
         let feature_level = self.publisher.view().state().mesh.feature_level();
         if let Err(reason) = keys::may_propose(feature_level, node, shown, &entry) {
-            tracing::warn!(target: LOG_TARGET, %node, reason, "a member's proposal is refused");
+            tracing::warn!(target: LOG_TARGET, %node, reason, "forwarded proposal refused");
             return Ok(Message::NotProposed { reason });
         }
         let patience = Duration::from_millis(patience_ms).min(self.limits.install_timeout);
         match self.proposer.carried(entry, Instant::now() + patience).await {
-            Ok(Carried {
+            Ok(ForwardedProposal {
                 refused: Some(rejection),
                 ..
             }) => Ok(Message::Rejected {
                 rejection: Box::new(rejection),
             }),
-            Ok(Carried {
+            Ok(ForwardedProposal {
                 log_index,
                 revision,
                 refused: None,

@@ -11,29 +11,29 @@ use crate::net::message::{Lane, Message};
 use crate::net::version::{SPOKEN, Versions};
 use crate::server::Server;
 
-/// The sender of a connection that was let in.
+/// The sender of an accepted connection.
 #[derive(Clone, Copy)]
 pub(super) struct Sender {
     pub node: NodeId,
     pub lane: Lane,
-    /// The version of the protocol that is spoken on the connection.
+    /// The negotiated protocol version.
     pub version: u32,
-    /// True if the welcome asked the sender to show that it is a member.
-    pub is_asked: bool,
+    /// True if the welcome challenged the sender to prove its membership.
+    pub is_challenged: bool,
 }
 
-/// A sender that was not let in, and the version of the protocol in which it is told so.
+/// A refusal, and the protocol version in which to send it.
 pub(super) type Rejected = (Refusal, u32);
 
 impl Server {
-    /// Reads the hello and judges who sent it.
+    /// Reads the hello and authenticates its sender.
     pub(super) async fn greet(
         &self,
         stream: &mut BoxStream,
         info: &ConnInfo,
     ) -> std::io::Result<Result<Sender, Rejected>> {
-        // Before a byte of it is looked at: a certificate that is not a node's gets no further.
-        let good = self.still_good(info);
+        // Rejects a certificate that is not a node's before reading any data.
+        let good = self.check_not_expired(info);
         let node = match good.and_then(|()| node_of(&self.own, info.identity.as_ref())) {
             Ok(node) => node,
             Err(refusal) => return Ok(Err((refusal, SPOKEN.lowest))),
@@ -48,8 +48,8 @@ impl Server {
             Err(refusal) => return Ok(Err((refusal, Versions::offered(SPOKEN.lowest, id).highest))),
         };
         let question = (version >= 2).then(|| self.question(node)).flatten();
-        let is_asked = question.is_some();
-        let mut parts = self.lives.own.told().to_parts();
+        let is_challenged = question.is_some();
+        let mut parts = self.lives.own.to_report().to_parts();
         parts.extend(question);
         let welcome = Frame {
             id,
@@ -62,11 +62,11 @@ impl Server {
             node,
             lane,
             version,
-            is_asked,
+            is_challenged,
         }))
     }
 
-    /// Judges a hello. Returns what the connection is used for, and the version that is spoken on it.
+    /// Validates a hello. Returns the lane and the negotiated protocol version.
     fn judge(&self, node: NodeId, hello: Frame) -> Result<(Lane, u32), Refusal> {
         let Frame { id, message, parts } = hello;
         let Message::Hello {
@@ -83,7 +83,7 @@ impl Server {
         let offered = Versions::offered(protocol, id);
         let Some(version) = SPOKEN.agree(offered) else {
             let detail =
-                format!("{SPOKEN} of the node-to-node protocol are spoken here, the other node speaks {offered}");
+                format!("this node supports {SPOKEN} of the node-to-node protocol, but the other node supports {offered}");
             return Err((RefusalCode::Protocol, detail));
         };
         if mesh != self.own.mesh.as_str() {
@@ -96,7 +96,7 @@ impl Server {
             ));
         }
         if from != node.0 {
-            let detail = format!("the certificate is that of node {node}, the hello says {from}");
+            let detail = format!("the certificate belongs to node {node}, but the hello names node {from}");
             return Err((RefusalCode::WrongNode, detail));
         }
         if to != self.own.node.0 {

@@ -19,15 +19,15 @@ use crate::types::Endpoint;
 /// Shared with the dialling side, so that one log filter covers both.
 const LOG_TARGET: &str = "meshkit_raft::net::join";
 
-/// Longer addresses than a name with its port are not taken.
+/// Maximum length of an address: a host name and its port.
 const ADDRESS_BYTES_MAX: usize = 261;
-/// Longer secrets are not looked at.
+/// Maximum length of a secret.
 const SECRET_BYTES_MAX: usize = 64;
 
 /// Returns true if the node is new, and false if it is already a member with the same endpoints.
 ///
 /// # Errors
-/// [`Error::Membership`]: there is a member with its id and other endpoints, or it was removed for good.
+/// [`Error::Membership`] if a member has its id and other endpoints, or it was permanently removed.
 pub(crate) fn check_new(raft: &Raft, state: &Publisher, node: NodeId, endpoint: &Endpoint) -> Result<bool, Error> {
     if state.view().state().cluster.is_removed(node) {
         let reason = format!("node {node} was removed for good: a new node needs a new id");
@@ -47,7 +47,7 @@ pub(crate) fn check_new(raft: &Raft, state: &Publisher, node: NodeId, endpoint: 
     }
 }
 
-/// Takes in who asks, or says why not.
+/// Handles a join request: adds the node as a learner, redirects it or rejects it.
 pub(crate) async fn admit(
     raft: &Raft,
     proposer: &Proposer,
@@ -62,17 +62,17 @@ pub(crate) async fn admit(
     }
     let deadline = Instant::now() + PATIENCE;
     if let Err((refusal, detail)) = invited(raft, proposer, node, &secret, &endpoint, deadline).await? {
-        tracing::warn!(target: LOG_TARGET, %node, ?refusal, detail, "a node that asks to join is refused");
+        tracing::warn!(target: LOG_TARGET, %node, ?refusal, detail, "join request refused");
         return Ok(Message::JoinRefused { refusal, detail });
     }
     let change = ChangeMembers::AddNodes(BTreeMap::from([(node.0, endpoint)]));
-    // Changes nothing where it is a member by now.
+    // Has no effect if the node is already a member.
     match timeout_at(deadline, raft.change_membership(change, true)).await {
         Ok(Ok(_)) => {}
         Ok(Err(error)) => return Err(proposer.explain(error).to_string()),
         Err(_) => return Err("adding the node took too long".to_owned()),
     }
-    tracing::info!(target: LOG_TARGET, %node, "a node has joined by invitation");
+    tracing::info!(target: LOG_TARGET, %node, "node joined by invitation");
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
     let members = metrics.membership_config.nodes().map(|(id, at)| (*id, at.clone()));
@@ -81,9 +81,9 @@ pub(crate) async fn admit(
     })
 }
 
-type Judged = Result<(), (JoinRefusal, String)>;
+type JoinVerdict = Result<(), (JoinRefusal, String)>;
 
-/// Makes use of a node's invitation: once, but as often as the same node asks.
+/// Redeems a node's invitation. It is single-use, but the same node may repeat its request.
 async fn invited(
     raft: &Raft,
     proposer: &Proposer,
@@ -91,7 +91,7 @@ async fn invited(
     secret: &Secret,
     endpoint: &Endpoint,
     deadline: Instant,
-) -> Result<Judged, String> {
+) -> Result<JoinVerdict, String> {
     if let Err(why) = well_formed(secret, endpoint) {
         return Ok(Err((JoinRefusal::Malformed, why)));
     }
@@ -109,8 +109,8 @@ async fn invited(
             let detail = format!("node {node} was removed for good");
             return Ok(Err((JoinRefusal::NodeRemoved, detail)));
         }
-        Answer::Cluster(Outcome::NotInvited(why)) => return Ok(Err(told(why, node))),
-        other => return Err(format!("the leader's state answered {other:?}")),
+        Answer::Cluster(Outcome::NotInvited(why)) => return Ok(Err(join_refusal(why, node))),
+        other => return Err(format!("unexpected result of the admission: {other:?}")),
     }
     match check_new(raft, &proposer.publisher, node, endpoint) {
         Ok(_) => Ok(Ok(())),
@@ -125,17 +125,17 @@ async fn invited(
     }
 }
 
-fn told(why: InvitationRefused, node: NodeId) -> (JoinRefusal, String) {
+fn join_refusal(why: InvitationRefused, node: NodeId) -> (JoinRefusal, String) {
     match why {
         InvitationRefused::Unknown => (
             JoinRefusal::TokenInvalid,
             format!(
-                "this is not the token of an invitation of node {node}; a later invitation takes an earlier one's place"
+                "the token matches no invitation of node {node}; a newer invitation replaces an older one"
             ),
         ),
         InvitationRefused::Expired => (
             JoinRefusal::TokenExpired,
-            format!("the time of this invitation of node {node} is over"),
+            format!("this invitation of node {node} has expired"),
         ),
         InvitationRefused::Used => (
             JoinRefusal::TokenUsed,
@@ -146,7 +146,7 @@ fn told(why: InvitationRefused, node: NodeId) -> (JoinRefusal, String) {
 
 fn well_formed(secret: &Secret, endpoint: &Endpoint) -> Result<(), String> {
     if secret.0.is_empty() || secret.0.len() > SECRET_BYTES_MAX {
-        return Err(format!("a secret of {} bytes", secret.0.len()));
+        return Err(format!("the secret has an invalid length of {} bytes", secret.0.len()));
     }
     for address in [&endpoint.api, &endpoint.raft] {
         let port = address.rsplit_once(':').and_then(|(host, port)| {
@@ -154,7 +154,7 @@ fn well_formed(secret: &Secret, endpoint: &Endpoint) -> Result<(), String> {
             plain.then(|| port.parse::<u16>().ok()).flatten()
         });
         if address.len() > ADDRESS_BYTES_MAX || port.is_none_or(|port| port == 0) {
-            return Err("an endpoint that is no host:port".to_owned());
+            return Err("an endpoint is not of the form host:port".to_owned());
         }
     }
     Ok(())

@@ -26,7 +26,7 @@ impl Server {
                 Ok(Message::SnapshotTaken)
             }
             Message::SnapshotEnd { chunks, vote } => {
-                self.hears(&vote).await;
+                self.record_leader_contact(&vote).await;
                 let staged = snapshots.end(chunks).await?;
                 let meta = staged.meta();
                 let snapshot = Snapshot {
@@ -37,7 +37,7 @@ impl Server {
                 let vote = VoteRow::from(&done.map_err(|e| e.to_string())?.vote);
                 Ok(Message::SnapshotInstalled { vote })
             }
-            other => Err(format!("{other:?} is no part of a snapshot")),
+            other => Err(format!("{other:?} is not a snapshot message")),
         }
     }
 }

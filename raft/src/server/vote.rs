@@ -26,12 +26,12 @@ impl Server {
         let candidate = last.map(|last| last.index);
         let mut why = self.recovery.abstains(pre, own_last, candidate, transfer).await?;
         if self.soundness.corrupt().is_some() {
-            why = Some("its state cannot be relied on, and so neither can its vote");
+            why = Some("its state is corrupt");
         } else if self.soundness.is_corrupt(NodeId(vote.node)) {
-            why = Some("the candidate's state cannot be relied on");
+            why = Some("the candidate's state is corrupt");
         }
         if let Some(why) = why {
-            tracing::info!(target: LOG_TARGET, candidate = vote.node, pre, why, "this node does not vote");
+            tracing::info!(target: LOG_TARGET, candidate = vote.node, pre, why, "vote denied");
             return Ok(Message::Voted {
                 vote: own_vote,
                 granted: false,
@@ -40,16 +40,16 @@ impl Server {
         }
         let mut request = VoteRequest::<TypeConfig>::new(vote.into(), last.map(Into::into));
         request.leadership_transfer = transfer;
-        // openraft's lease is longer than any that is promised here. A leader goes by it all the same.
-        let ballot = self.heard.ballot().await;
+        // openraft's lease is longer than any that this node promises. A leader still uses openraft's.
+        let ballot = self.leader_contact.ballot().await;
         let leads = self.raft.metrics().borrow_watched().state == ServerState::Leader;
-        let loyal = !transfer && !leads && self.heard.is_loyal(self.timing.loyalty());
+        let loyal = !transfer && !leads && self.leader_contact.is_loyal(self.timing.loyalty());
         let ballot = (!loyal).then_some(ballot);
         if !transfer && !leads && !loyal {
             release_lease(&self.raft).await;
         }
         let answer = if pre || loyal {
-            // Changes nothing, and tells the candidate of this node's term and log.
+            // A pre-vote has no side effects, and reports this node's term and log to the candidate.
             self.raft.pre_vote(request).await
         } else {
             self.raft.vote(request).await
@@ -58,7 +58,7 @@ impl Server {
         let answer = answer.map_err(|e| e.to_string())?;
         let granted = answer.vote_granted && !loyal;
         if granted && !pre {
-            self.heard.note_vote();
+            self.leader_contact.note_vote();
         }
         Ok(Message::Voted {
             vote: VoteRow::from(&answer.vote),
@@ -67,12 +67,12 @@ impl Server {
         })
     }
 
-    /// Notes that a leader was heard from, before openraft gets its message: once it is answered, the leader counts on this
-    /// node. One of an earlier term is refused, and does not count.
-    pub(super) async fn hears(&self, leader: &VoteRow) {
-        let _ballot = self.heard.ballot().await;
+    /// Records leader contact before openraft gets the message, because the leader relies on this node once it
+    /// responds. A leader of an earlier term is rejected and does not count.
+    pub(super) async fn record_leader_contact(&self, leader: &VoteRow) {
+        let _ballot = self.leader_contact.ballot().await;
         if leader.term >= self.raft.metrics().borrow_watched().current_term {
-            self.heard.note();
+            self.leader_contact.note();
         }
     }
 }

@@ -12,23 +12,24 @@ use crate::server::Server;
 /// Shared with the dialling side, so that one log filter covers both.
 const LOG_TARGET: &str = "meshkit_raft::net::vouch";
 
-/// The feature level from which on every member can answer: below it, members of the first release may lead.
+/// The first feature level at which every member can provide the proof. Below it, members of the first release may
+/// lead.
 const LEVEL: u32 = 3;
 
 impl Server {
-    /// The question for a node that is not known to be a member, as a part of the welcome.
+    /// Returns the challenge to include in the welcome, if the node is not a known member.
     pub(super) fn question(&self, node: NodeId) -> Option<Bytes> {
         let (_, sequence) = self.publisher.view().state().cluster.audit_head();
         let question = codec::encode(Format::Wire, &Question { sequence });
         (!self.takes_part(node)).then(|| question.into())
     }
 
-    /// Checks what a node shows to be taken for a member.
+    /// Verifies a node's proof of membership.
     ///
     /// # Errors
-    /// It does not have this cluster's chain.
+    /// The node does not have this cluster's chain.
     pub(super) fn check_vouch(&self, node: NodeId, sequence: u64, shown: Hash) -> Result<(), Refusal> {
-        // The chain before its first entry is no secret.
+        // The hash of the empty chain is not secret.
         let chain = (sequence > 0)
             .then(|| chain_at(&self.publisher.view(), sequence))
             .flatten();
@@ -36,7 +37,7 @@ impl Server {
         if !vouched {
             return Err(self.stranger(node));
         }
-        tracing::info!(target: LOG_TARGET, %node, sequence, "a node that is not known here has shown that it is a member");
+        tracing::info!(target: LOG_TARGET, %node, sequence, "unknown node proved its membership");
         Ok(())
     }
 
@@ -48,16 +49,16 @@ impl Server {
         (RefusalCode::NotAMember, detail)
     }
 
-    /// Returns true if a node may lead, campaign and send snapshots without showing the chain.
+    /// Returns true if a node may lead, campaign and send snapshots without a proof.
     fn takes_part(&self, node: NodeId) -> bool {
         let view = self.publisher.view();
         let state = view.state();
-        // A node whose chain is empty cannot judge. Its join token pins the nodes that it speaks with.
+        // A node with an empty chain cannot verify proofs. Its join token pins the nodes that it accepts.
         let judges = state.mesh.feature_level() >= LEVEL && state.cluster.audit_head().1 > 0;
         !judges || self.is_member(node)
     }
 
-    /// Refuses what only members may say of a node that is none, as far as this one can know.
+    /// Rejects members-only messages from a node that is neither a known member nor has proved its membership.
     pub(super) fn is_of_member(&self, node: NodeId, vouched: bool, message: &Message) -> Result<(), Refusal> {
         let is_for_members = match message {
             Message::Append { .. }
@@ -66,7 +67,7 @@ impl Server {
             | Message::SnapshotBegin { .. }
             | Message::SnapshotChunk { .. }
             | Message::SnapshotEnd { .. } => true,
-            // Answered one by one: a node that is no member may ask to become one.
+            // Their handlers check membership, because a non-member may request to join.
             _ => false,
         };
         if !is_for_members || vouched || self.takes_part(node) {

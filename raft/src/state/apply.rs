@@ -1,4 +1,4 @@
-//! Applying entries: the one place where the state changes.
+//! Applies log entries to the state.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +26,7 @@ use crate::types::{LogId, Reply, StoredMembership, StoredMembershipRow, TypeConf
 /// A larger entry is never applied on an async worker thread.
 const QUICK_ENTRY_BYTES_MAX: usize = 4096;
 
-/// The state as it is being applied to.
+/// Owns the mutable state, and applies entries to it.
 pub(crate) struct Applier {
     pub engine: Arc<dyn Engine>,
     pub clock: Arc<dyn Clock>,
@@ -47,24 +47,24 @@ pub(crate) struct Applier {
     pub unflushed_bytes: usize,
     /// When the last flush began.
     pub flushed_at: Duration,
-    /// Changes entries between log and state, as a bit that flips in memory does.
+    /// Modifies entries before they are applied, to simulate memory corruption.
     #[cfg(feature = "simulation")]
     pub tamper: Option<Tamper>,
 }
 
-/// What changes entries.
+/// A hook that modifies entries.
 #[cfg(feature = "simulation")]
 pub(crate) type Tamper = Box<dyn FnMut(&mut Entry) + Send>;
 
-/// An entry to apply, and who waits for what comes of it on this node.
+/// An entry to apply, and the responder of its local proposer, if any.
 pub(crate) type Item = (LogEntry, Option<ApplyResponder<TypeConfig>>);
 
 impl Applier {
-    /// Applies a run of entries: writes their rows as one batch, publishes one view, answers.
+    /// Applies a run of entries: writes their rows as one batch, publishes one view, and responds to the proposers.
     ///
     /// # Errors
-    /// [`EngineError::Corrupt`] when a committed entry does not decode. The state is then
-    /// unusable and the node has to stop.
+    /// [`EngineError::Corrupt`] if a committed entry does not decode. The state is then unusable, and the node must
+    /// stop.
     pub(crate) fn apply(&mut self, items: Vec<Item>) -> Result<(), EngineError> {
         let mut batch = Batch::new();
         let mut units = Vec::new();
@@ -117,7 +117,7 @@ impl Applier {
         Ok(())
     }
 
-    /// Publishes the state, then answers the proposers.
+    /// Publishes the state, then responds to the proposers.
     fn publish(
         &self,
         units: Vec<Arc<Recorded>>,
@@ -210,7 +210,7 @@ impl Applier {
         entry
     }
 
-    /// The row that says what is current.
+    /// Builds the [`Current`] row.
     pub(crate) fn current(&self) -> Current {
         Current {
             generation: self.generation.0,

@@ -1,6 +1,6 @@
-//! The mesh state as a backup: as it is at one instant, in pieces of bounded size, while the node goes on.
+//! Streams a point-in-time backup of the mesh state in bounded pieces, while the node keeps running.
 //!
-//! Nothing is written to make one. As with a snapshot, the engine shows the rows as they were while they are read.
+//! A backup writes nothing. Like a snapshot, it reads from a pinned view of the engine.
 
 use std::io;
 use std::ops::ControlFlow;
@@ -18,10 +18,10 @@ use crate::state::prune::is_kept;
 use crate::state::rows::{bare_key, engine_table, generation_range, value};
 use crate::state::shared::Shared;
 
-/// Pieces that wait for whoever takes them; more make the reading wait.
+/// Number of buffered pieces. If the buffer is full, reading pauses.
 const PIECES_READY: usize = 4;
 
-/// A backup being read. Dropped, the reading stops.
+/// A backup being read. Dropping it stops the read.
 #[derive(Debug)]
 pub struct Backup {
     header: Header,
@@ -32,18 +32,18 @@ pub struct Backup {
 #[derive(Debug)]
 enum Piece {
     Bytes(Bytes),
-    /// All bytes came before.
+    /// The last bytes.
     End(Bytes),
     Failed(EngineError),
 }
 
 impl Backup {
-    /// What it is of.
+    /// Returns the backup's header.
     pub fn header(&self) -> &Header {
         &self.header
     }
 
-    /// Its next bytes, in order; `None` after the last. Waits for the disk alone: bound it.
+    /// Returns the next bytes, or `None` at the end. Waits for the disk without a timeout, so the caller must set one.
     ///
     /// # Errors
     /// [`Error::History`]: rows could not be read, or are damaged.
@@ -61,7 +61,7 @@ impl Backup {
                 tracing::error!(%error, "a backup could not be read");
                 Err(Error::History(error.to_string()))
             }
-            None => Err(Error::unavailable("the reading of the backup was cut short")),
+            None => Err(Error::unavailable("reading the backup was interrupted")),
         }
     }
 
@@ -81,7 +81,7 @@ impl Backup {
                     let mut begun = Some(begun);
                     source.read(&mut |event| match event {
                         Event::Begun(header) => begun.take().is_some_and(|begun| begun.send(header).is_ok()),
-                        // Fails when nobody wants the rest any more.
+                        // Fails if the receiver was dropped.
                         Event::Piece(piece) => sender.blocking_send(piece).is_ok(),
                     });
                 });
@@ -116,7 +116,7 @@ impl Backup {
 }
 
 fn not_begun() -> Error {
-    Error::unavailable("there is no mesh yet to make a backup of")
+    Error::unavailable("cannot make a backup: there is no mesh yet")
 }
 
 enum Event {
@@ -124,7 +124,7 @@ enum Event {
     Piece(Piece),
 }
 
-/// What a backup is read from.
+/// The source of a backup.
 struct Source {
     shared: Arc<Shared>,
     cluster: ClusterId,
@@ -132,14 +132,14 @@ struct Source {
 }
 
 impl Source {
-    /// Reads all of it; `sink` says whether it wants more. Blocks.
+    /// Reads the whole backup, or stops early if `sink` returns false. Blocks.
     fn read(self, sink: &mut dyn FnMut(Event) -> bool) {
-        // While this is held nothing is applied: rows and state are of the same entry.
+        // The lock pauses apply, so that rows and state belong to the same entry.
         let applier = self.shared.applier.lock();
         let Some(header) = Header::of(&applier.state, self.cluster, self.wall_ms) else {
             return;
         };
-        // Kept until the end: a snapshot that is installed meanwhile must not remove the rows.
+        // Held until the end, so that installing a snapshot does not remove the rows.
         let generation = applier.generation.clone();
         let floor = header.floor;
         let mut applier = Some(applier);
@@ -206,5 +206,5 @@ fn row(table: Table, key: &Bytes, sealed: &Bytes) -> Result<Row, EngineError> {
     let known = rows::Table::ALL.into_iter().find(|known| engine_table(*known) == table);
     known
         .and_then(|known| Row::new(known, bare_key(key).to_vec(), value.to_vec()))
-        .ok_or_else(|| EngineError::io("backup", io::Error::other(format!("table {table} is not part of one"))))
+        .ok_or_else(|| EngineError::io("backup", io::Error::other(format!("table {table} does not belong in a backup"))))
 }

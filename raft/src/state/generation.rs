@@ -52,7 +52,7 @@ impl Generations {
     }
 }
 
-/// How far history has been let go of in one generation of rows.
+/// Pruning progress of one generation's history.
 #[derive(Debug, Default)]
 pub(crate) struct Pruned {
     /// Rows below this revision may be gone from the disk.
@@ -63,8 +63,8 @@ pub(crate) struct Pruned {
 }
 
 impl Pruned {
-    /// The oldest revision whose rows are certainly there. Asked after a read: what was read is whole where it begins here
-    /// or later.
+    /// Returns the oldest revision whose rows are guaranteed to exist. Call it after a read: the result is complete if
+    /// it starts at this revision or later.
     pub(crate) fn oldest(&self) -> Revision {
         Revision(self.begun.load(Ordering::SeqCst))
     }

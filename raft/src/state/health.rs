@@ -1,8 +1,8 @@
-//! How fit a node is: what it knows of its own machine, and what the cluster has agreed on about it.
+//! Node health: local findings, and the alarms that the cluster has committed.
 //!
-//! A node that may be wrong (`CORRUPT`) neither votes, leads, serves nor sends snapshots: what it holds must not spread.
-//! A node that is right but should not be in the way (`NOSPACE`, `CLOCK`) goes on voting and appending, and leaves
-//! leading to others while there are any.
+//! A `CORRUPT` node does not vote, lead, serve or send snapshots, so that its state cannot spread. A node with
+//! `NOSPACE` or `CLOCK` has a correct state. It keeps voting and appending, but leaves leadership to other nodes if
+//! possible.
 
 use std::sync::Arc;
 
@@ -15,65 +15,65 @@ use crate::state::publish::Publisher;
 /// The space on the disk of a node's data directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DiskSpace {
-    /// Bytes that are left for this node's own use, what it holds in reserve not counted.
+    /// Free bytes, excluding the node's reserve.
     pub free_bytes: u64,
-    /// Bytes that have to be left for mutations to be taken.
+    /// Minimum free bytes for accepting mutations.
     pub mark_bytes: u64,
-    /// Whether too little is left. Stays so until clearly more than the mark is.
+    /// True if space is low. Stays set until the free space is clearly above the mark.
     pub short: bool,
 }
 
-/// What a node found out about itself, and about its cluster where it leads.
+/// A node's findings about itself and, on the leader, about its cluster.
 #[derive(Debug, Default)]
-pub struct Health(Mutex<Found>);
+pub struct Health(Mutex<Findings>);
 
 #[derive(Debug, Default)]
-struct Found {
+struct Findings {
     disk: Option<DiskSpace>,
     corrupt: Option<String>,
     divided: Option<String>,
 }
 
 impl Health {
-    /// The disk as it was measured last. `None` before the first time.
+    /// Returns the last disk measurement, or `None` before the first.
     pub fn disk(&self) -> Option<DiskSpace> {
         self.0.lock().disk
     }
 
-    /// Notes what was measured.
+    /// Records a disk measurement.
     pub fn set_disk(&self, space: DiskSpace) {
         self.0.lock().disk = Some(space);
     }
 
-    /// Whether too little disk space is left.
+    /// Returns true if disk space is low.
     pub fn is_short(&self) -> bool {
         self.disk().is_some_and(|disk| disk.short)
     }
 
-    /// What was found to be wrong with this node's own state, in one line. Never taken back while the process lives:
-    /// only opening the stores anew checks all of them.
+    /// Returns a one-line description if this node found its own state corrupt. Never cleared while the process runs,
+    /// because only reopening the stores checks them in full.
     pub fn corrupt(&self) -> Option<String> {
         self.0.lock().corrupt.clone()
     }
 
-    /// Notes that the state is not what it should be. The first word stands.
+    /// Marks the state as corrupt. Only the first description is kept.
     pub fn set_corrupt(&self, detail: String) {
         let mut found = self.0.lock();
         if found.corrupt.is_none() {
             tracing::error!(
                 detail,
-                "the state of this node is not what it should be: it stops serving"
+                "state corruption detected: this node stops serving"
             );
             found.corrupt = Some(detail);
         }
     }
 
-    /// Why no mutation can be taken although this node leads: its voters do not agree on the state.
+    /// Returns a description if the voters disagree on the state. The leader then rejects mutations.
     pub fn divided(&self) -> Option<String> {
         self.0.lock().divided.clone()
     }
 
-    /// Notes whether the voters agree on the state, as the leader sees it.
+    /// Records or clears the voters' disagreement on the state, as seen by the leader.
     pub fn set_divided(&self, detail: Option<String>) {
         let mut found = self.0.lock();
         if let (None, Some(detail)) = (&found.divided, &detail) {
@@ -83,7 +83,7 @@ impl Health {
     }
 }
 
-/// Whether a node's state can be relied on.
+/// Combines local findings and cluster alarms about state corruption.
 #[derive(Clone)]
 pub(crate) struct Soundness {
     pub own: NodeId,
@@ -100,7 +100,7 @@ impl Soundness {
         }
     }
 
-    /// Why it cannot, if so: by the node's own finding, or by the cluster's.
+    /// Returns the reason if this node's state is corrupt, according to itself or to the cluster.
     pub(crate) fn corrupt(&self) -> Option<String> {
         let agreed = || {
             let view = self.publisher.view();
@@ -111,14 +111,14 @@ impl Soundness {
         self.health.corrupt().or_else(agreed)
     }
 
-    /// Whether the cluster has found another node's state to be wrong.
+    /// Returns true if the cluster has raised `CORRUPT` for a node.
     pub(crate) fn is_corrupt(&self, node: NodeId) -> bool {
         let view = self.publisher.view();
         view.state().cluster.has_alarm(node, AlarmKind::Corrupt)
     }
 }
 
-/// The alarm that keeps a node from leading, as the cluster has agreed on it.
+/// Returns the committed alarm that makes a node unfit to lead, if any.
 pub fn unfit_to_lead(cluster: &ClusterState, node: NodeId) -> Option<AlarmKind> {
     [AlarmKind::Corrupt, AlarmKind::Clock, AlarmKind::NoSpace]
         .into_iter()

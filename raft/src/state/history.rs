@@ -110,7 +110,7 @@ impl History {
         }))
     }
 
-    /// All of one revision, if its row is there.
+    /// Returns the unit of a revision, if its row exists.
     pub(crate) fn unit(&self, revision: Revision) -> Result<Option<Arc<Recorded>>, EngineError> {
         let key = self.key(&history_key(revision));
         let Some(sealed) = self.engine.get(Table::History, &key)? else {
@@ -120,7 +120,7 @@ impl History {
         decode(revision, &bytes).map(Some)
     }
 
-    /// The hash of the cluster's own audit chain after an entry, if its row is there.
+    /// Returns the hash of the cluster's audit chain after an entry, if its row exists.
     pub(crate) fn cluster_chain(&self, sequence: u64) -> Result<Option<Hash>, EngineError> {
         let key = self.key(&audit_key(sequence));
         let Some(sealed) = self.engine.get(Table::Cluster, &key)? else {
@@ -147,11 +147,11 @@ impl History {
         units.collect()
     }
 
-    /// A record as it was at a revision, given the first revision that is kept and what the record is at `now`: `None`
-    /// where it did not exist then.
+    /// Returns a record as of a revision, or `None` if it did not exist then. `first` is the oldest retained revision,
+    /// and `now` holds the head revision and the current record.
     ///
-    /// The last change up to that revision left it behind. Where that one is no longer kept, the first change after it
-    /// tells what was before, and without one the record is what it was.
+    /// Uses the last change up to that revision. If that is compacted, uses the before-image of the next change.
+    /// Without either, the record has not changed since.
     pub(crate) fn record_at(
         &self,
         (kind, id): (Kind, &str),
@@ -178,7 +178,7 @@ impl History {
         }
     }
 
-    /// The oldest revision whose rows are certainly there; what was read from it on is whole.
+    /// Returns the oldest revision whose rows are guaranteed to exist. Reads that start there or later are complete.
     pub(crate) fn oldest(&self) -> Revision {
         self.generation.1.oldest()
     }
@@ -247,7 +247,7 @@ impl History {
     }
 }
 
-/// What a unit did to a record. A unit changes a record once at the most.
+/// Returns a unit's change to a record. A unit changes a record at most once.
 fn change_of<'a>(unit: &'a Recorded, kind: Kind, id: &str) -> Option<&'a statemachine::Change> {
     let mut changes = unit.unit.changes().iter();
     changes.find(|change| change.key().is_some_and(|(k, i)| k == kind && i == id))

@@ -1,5 +1,5 @@
-//! Taking a snapshot in: its rows are written beside the current ones, checked, and then made
-//! current by one row. Whatever interrupts it leaves the current state as it was.
+//! Installs a snapshot. Its rows are written beside the current ones, verified, and then made current by one row. An
+//! interruption leaves the current state unchanged.
 
 use std::io;
 use std::sync::Arc;
@@ -18,10 +18,10 @@ use crate::state::shared::Shared;
 use crate::state::snapshot::{Outgoing, STAGED, decode_chunk, table_of};
 use crate::types::{LogId, SnapshotMeta, StoredMembership};
 
-/// Shows how much of a snapshot has arrived, for as long as it exists.
-pub(crate) struct Arriving(Arc<Shared>);
+/// Guard that publishes the number of received snapshot bytes until it is dropped.
+pub(crate) struct ArrivalGuard(Arc<Shared>);
 
-impl Arriving {
+impl ArrivalGuard {
     fn begin(shared: Arc<Shared>) -> Self {
         *shared.arriving.lock() = Some(0);
         Self(shared)
@@ -34,13 +34,13 @@ impl Arriving {
     }
 }
 
-impl Drop for Arriving {
+impl Drop for ArrivalGuard {
     fn drop(&mut self) {
         *self.0.arriving.lock() = None;
     }
 }
 
-/// A snapshot that is being received. Dropped unfinished, its rows are removed later.
+/// A snapshot being received. If it is dropped unfinished, its rows are removed later.
 pub(crate) struct Stage {
     shared: Arc<Shared>,
     current: Current,
@@ -48,10 +48,10 @@ pub(crate) struct Stage {
     /// The generation for the rows of a staged seed, once one of them has arrived.
     staging: Option<Arc<Generation>>,
     chunks: u64,
-    arriving: Arriving,
+    arriving: ArrivalGuard,
 }
 
-/// A snapshot that was received whole and adds up to what it says of itself.
+/// A fully received snapshot that matches its description.
 pub(crate) struct Staged {
     current: Current,
     generation: Arc<Generation>,
@@ -59,11 +59,11 @@ pub(crate) struct Staged {
     annex: Annex,
     state: State,
     membership: StoredMembership,
-    _arriving: Arriving,
+    _arriving: ArrivalGuard,
 }
 
 impl Staged {
-    /// What openraft wants to know of it.
+    /// Returns the snapshot's metadata for openraft.
     pub(crate) fn meta(&self) -> SnapshotMeta {
         let last_log_id = self.current.applied.map(LogId::from);
         SnapshotMeta {
@@ -73,10 +73,10 @@ impl Staged {
     }
 }
 
-/// Why a chunk was not taken.
+/// The reason why a chunk was not accepted.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StageError {
-    /// It is damaged, or out of order: the sender has to begin anew.
+    /// The chunk is damaged or out of order. The sender must start over.
     #[error("{0}")]
     Refused(String),
     /// The disk failed, or the state is of a feature level that this program does not know.
@@ -89,7 +89,7 @@ impl Stage {
     pub(crate) fn begin(shared: Arc<Shared>, current: Current) -> Self {
         let generation = shared.generations.allocate();
         Self {
-            arriving: Arriving::begin(shared.clone()),
+            arriving: ArrivalGuard::begin(shared.clone()),
             shared,
             current,
             generation,
@@ -102,7 +102,7 @@ impl Stage {
     pub(crate) fn chunk(&mut self, number: u64, chunk: &Bytes) -> Result<(), StageError> {
         if number != self.chunks {
             return Err(StageError::Refused(format!(
-                "chunk {number} came, {} is next",
+                "received chunk {number}, expected {}",
                 self.chunks
             )));
         }
@@ -124,11 +124,11 @@ impl Stage {
         Ok(())
     }
 
-    /// Ends it; `chunks` is how many the sender sent. Reads all of it back and checks it. Blocks.
+    /// Reads all rows back and verifies them. `chunks` is the sender's chunk count. Blocks.
     pub(crate) fn finish(self, chunks: u64) -> Result<Staged, StageError> {
         if chunks != self.chunks {
             return Err(StageError::Refused(format!(
-                "{chunks} chunks were sent, {} came",
+                "{chunks} chunks were sent, but {} were received",
                 self.chunks
             )));
         }
@@ -138,7 +138,7 @@ impl Stage {
         let membership = current.membership.clone();
         let membership = StoredMembership::try_from(membership).map_err(StageError::Refused)?;
         let refused = |error: EngineError| match error {
-            // A level that this program cannot follow: sending it again does not help.
+            // Resending does not help after an I/O error or with an unsupported feature level.
             EngineError::Io { .. } | EngineError::Foreign { .. } => StageError::Engine(error),
             EngineError::Corrupt { .. } => StageError::Refused(error.to_string()),
         };
@@ -158,7 +158,7 @@ impl Stage {
     }
 }
 
-/// Writes a snapshot of this very process beside the current state.
+/// Stages a snapshot that this process exported itself.
 pub(crate) async fn stage_outgoing(shared: &Arc<Shared>, mut outgoing: Outgoing) -> io::Result<Staged> {
     let mut stage = Stage::begin(shared.clone(), outgoing.current.clone());
     let mut number = 0;
@@ -177,7 +177,7 @@ pub(crate) async fn stage_outgoing(shared: &Arc<Shared>, mut outgoing: Outgoing)
 /// Makes a staged snapshot current. Blocks.
 ///
 /// # Errors
-/// The disk failed: which of the two states is current is only known after opening it again.
+/// The disk failed. The current state is then unknown until the store is reopened.
 pub(crate) fn switch(shared: &Shared, staged: Staged) -> Result<(), EngineError> {
     let Staged {
         current,
@@ -193,7 +193,7 @@ pub(crate) fn switch(shared: &Shared, staged: Staged) -> Result<(), EngineError>
     batch.put(Table::StateMeta, CURRENT, current.encode());
     put_staging(&mut batch, staging.as_deref());
     shared.engine.write(batch, Durability::Unlogged)?;
-    // Rows and the row that makes them current reach the disk at one point.
+    // Flushes the rows and the row that makes them current atomically.
     shared.engine.flush()?;
 
     let mut applier = shared.applier.lock();
@@ -216,8 +216,7 @@ pub(crate) fn switch(shared: &Shared, staged: Staged) -> Result<(), EngineError>
 }
 
 fn publish(applier: &Applier) {
-    // No units: whoever follows the history finds the gap by the revision, and reads it from the
-    // view.
+    // Publishes no units. Subscribers detect the gap in revisions, and read it from the view.
     applier
         .publisher
         .publish(applier.state.clone(), applier.applied, applier.history(), Vec::new());

@@ -1,4 +1,4 @@
-//! Opens the state store: reads the current generation, checks it, forgets all others.
+//! Opens the state store: reads and verifies the current generation, and removes all others.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use crate::state::rows::{CURRENT, Current, TABLES, bare_key, full_key, generatio
 /// Rows read in one call to the engine.
 const SCAN_ROWS: usize = 4096;
 
-/// Reads what is current. A new store is given its first generation.
+/// Loads the current state. Creates the first generation in a new store.
 ///
 /// # Errors
 /// [`EngineError::Corrupt`] naming the table (and row) whose rows are damaged or missing.
@@ -61,7 +61,7 @@ pub(crate) fn generation(engine: &dyn Engine, current: &Current) -> Result<State
     Ok(state)
 }
 
-/// The history has to begin at the floor and to end in what the head says.
+/// Checks that the history starts at the floor, and ends with the head's chain and digest.
 fn check_history(engine: &dyn Engine, generation: u32, state: &State) -> Result<(), EngineError> {
     let (mesh, last) = (&state.mesh, state.mesh.position().revision);
     if last.0 == 0 {
@@ -83,7 +83,7 @@ fn check_history(engine: &dyn Engine, generation: u32, state: &State) -> Result<
     Ok(())
 }
 
-/// The last history rows, none of which may be missing.
+/// Loads the most recent history rows, and fails if one is missing.
 fn recent_history(
     engine: &dyn Engine,
     generation: u32,
@@ -156,7 +156,7 @@ fn forget_others(engine: &dyn Engine, kept: &BTreeSet<u32>) -> Result<(), Engine
         let starts = [Vec::new()].into_iter().chain(kept.clone().map(|range| range.to));
         let ends = kept.map(|range| range.from).chain([vec![0xff; 5]]);
         for (from, to) in starts.zip(ends).filter(|(from, to)| from < to) {
-            // A tombstone where there is nothing would only slow reads down.
+            // An unnecessary tombstone would slow down reads.
             if !engine.scan(table, &from, &to, 1)?.is_empty() {
                 engine.delete_range(table, &from, &to)?;
             }

@@ -1,4 +1,4 @@
-//! openraft's view of the state.
+//! Implements openraft's state machine trait.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -100,9 +100,8 @@ impl StateMachine {
         })
     }
 
-    /// From now on nothing is applied before it is durable in this log: others may have committed
-    /// it, but a state that is ahead of its own log after a power cut cannot be told from a log
-    /// that has lost its end.
+    /// Makes apply wait until each entry is durable in this log, even if other nodes have committed it. After a power
+    /// loss, a state ahead of its log would be indistinguishable from a truncated log.
     pub(crate) fn follow(&self, log: Synced) {
         self.shared.log.set(log).ok();
     }
@@ -190,7 +189,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let staged = match snapshot.0 {
             Content::Staged(staged) => *staged,
             Content::Outgoing(outgoing) => stage_outgoing(&self.shared, outgoing).await?,
-            Content::Described => return Err(io::Error::other("a description cannot be installed")),
+            Content::Described => return Err(io::Error::other("cannot install a snapshot that has no content")),
         };
         if staged.meta() != *meta {
             return Err(io::Error::other("the snapshot is not the one that was announced"));
@@ -204,9 +203,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         if !self.shared.has_snapshot.load(Ordering::Relaxed) {
             return Ok(None);
         }
-        // Nothing is applied while this runs: openraft asks from the task that applies.
+        // Nothing is applied while this runs, because openraft calls it from the apply task.
         let meta = self.shared.meta();
-        // From here on its receiver needs what follows.
+        // The receiver will need all later entries, so keep them.
         let hold = self.shared.rebuilds.begin(meta.last_log_id.map_or(0, |id| id.index));
         let (current, scope) = {
             let applier = self.shared.applier.lock();

@@ -1,8 +1,7 @@
-//! Letting go of history on this node's disk: rows below the mesh's floor are removed in the background, a bounded batch
-//! at a time.
+//! Prunes history from this node's disk. Rows below the mesh's floor are removed in the background, in bounded batches.
 //!
-//! Nothing has to be remembered for it. The floor is part of the state, and what is left below it is what the first rows
-//! of the history say; a process that starts goes on where the last one stopped.
+//! No progress is stored. The floor is part of the state, and the first history rows show what is left. A restarted
+//! process thus resumes where the last one stopped.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -17,11 +16,11 @@ use crate::state::generation::Generation;
 use crate::state::rows::{bare_key, full_key, value};
 use crate::state::shared::Shared;
 
-/// Revisions that are removed by one write.
+/// Number of revisions removed per write.
 const BATCH_REVISIONS: usize = 64;
 
 impl Shared {
-    /// Begins to remove what is below the floor, if anything is.
+    /// Starts pruning if rows below the floor remain.
     pub(crate) async fn prune_if_due(self: &Arc<Self>) -> std::io::Result<()> {
         let (floor, generation) = {
             let applier = self.applier.lock();
@@ -47,7 +46,7 @@ impl Shared {
     }
 }
 
-/// Removes batch after batch, until all is gone or the node ends: between two batches nothing is held.
+/// Prunes in batches until done or until the node stops. Holds no reference to the store between batches.
 fn prune_in_background(shared: &Weak<Shared>, generation: &Generation, floor: Revision) {
     loop {
         let Some(shared) = shared.upgrade().filter(|shared| shared.fatal.get().is_none()) else {
@@ -70,8 +69,7 @@ fn prune_all(engine: &dyn Engine, generation: &Generation, floor: Revision) -> R
     Ok(())
 }
 
-/// Removes the oldest rows below the floor, each revision with what the index has of it, by one write. Whether there are
-/// more.
+/// Removes the oldest revisions below the floor, with their index rows, in one write. Returns true if more may remain.
 fn prune(engine: &dyn Engine, generation: &Generation, floor: Revision) -> Result<bool, EngineError> {
     let key = |bytes: &[u8]| full_key(generation.0, bytes);
     let done = Revision(generation.1.done.load(Ordering::Relaxed));
@@ -94,13 +92,13 @@ fn prune(engine: &dyn Engine, generation: &Generation, floor: Revision) -> Resul
         return Ok(false);
     };
     batch.delete_range(Table::History, from, key(&history_key(last.next())));
-    // Together with the state that has the floor, or after it: never before.
+    // Unlogged, so that it never becomes durable before the state that raised the floor.
     engine.write(batch, Durability::Unlogged)?;
     generation.1.done.fetch_max(last.next().0, Ordering::Relaxed);
     Ok(true)
 }
 
-/// Whether a snapshot carries a row: what is below the floor may be on the way out, and is not sent.
+/// Returns true if a snapshot includes a row. Rows below the floor are excluded, because they may be partly pruned.
 pub(crate) fn is_kept(table: Table, key: &bytes::Bytes, floor: Revision) -> bool {
     match table {
         Table::Index if annex::owns(&bare_key(key)) => true,

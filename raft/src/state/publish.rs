@@ -1,4 +1,4 @@
-//! How what was applied reaches readers: one view and one broadcast per batch.
+//! Publishes applied state to readers: one view and one broadcast per batch.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,7 +12,7 @@ use crate::state::history::History;
 use crate::state::view::{Published, View};
 use crate::types::LogId;
 
-/// Where readers look.
+/// Holds the latest view and the channels that readers subscribe to.
 #[derive(Clone)]
 pub(crate) struct Publisher {
     view: Arc<ArcSwap<Published>>,
@@ -46,7 +46,7 @@ impl Publisher {
         }
     }
 
-    /// Publishes the state after a batch, then what happened in it.
+    /// Publishes the state after a batch, then broadcasts the batch's units.
     pub(crate) fn publish(&self, state: State, applied: Option<LogId>, history: History, units: Vec<Arc<Recorded>>) {
         let applied_index = applied.map(|id| id.index);
         let seeded_at = history.annex.seeded_at;
@@ -63,7 +63,7 @@ impl Publisher {
         }
         self.applied.send_replace(applied_index);
         for unit in units {
-            // Nobody may be listening.
+            // There may be no subscribers.
             self.units.send(unit).ok();
         }
     }
@@ -93,12 +93,12 @@ impl Publisher {
         }
     }
 
-    /// Proposals of this node that are part of traces.
+    /// Returns the spans of this node's traced proposals.
     pub(crate) fn traces(&self) -> &Traces {
         &self.traces
     }
 
-    /// The log index of the last entry that a view contains.
+    /// Watches the log index of the last entry in the view.
     pub(crate) fn applied(&self) -> watch::Receiver<Option<u64>> {
         self.applied.subscribe()
     }

@@ -1,9 +1,8 @@
-//! Nodes that their leader rebuilds by snapshot, and the part of its log that is kept for them.
+//! Tracks the nodes that the leader rebuilds by snapshot, and the log entries kept for them.
 //!
-//! A snapshot ends at the entry that was applied last when it was begun. Its receiver needs all later entries from the log:
-//! if the leader purged one of them, the receiver would need another snapshot, and so on for as long as the log grows faster
-//! than snapshots are sent. So they are kept from the beginning of a transfer until the receiver has caught up, within a
-//! bound on their size.
+//! A snapshot ends at the entry last applied when it was started. The receiver needs all later entries from the log. If
+//! the leader purged one, the receiver would need another snapshot, and might never catch up under heavy writes. So
+//! these entries are kept from the start of a transfer until the receiver has caught up, up to a size limit.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 
-/// How far the rebuilding of a node is.
+/// Progress of a node's rebuild.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Rebuild {
     /// Bytes of the snapshot that were sent.
@@ -22,7 +21,7 @@ pub struct Rebuild {
     pub installed: bool,
 }
 
-/// A snapshot that is sent, or was installed.
+/// A snapshot that is being sent, or was installed.
 #[derive(Debug)]
 struct Transfer {
     /// The receiver. Unknown until sending begins.
@@ -33,7 +32,7 @@ struct Transfer {
     progress: Rebuild,
 }
 
-/// All that this node rebuilds.
+/// All rebuilds that this node drives.
 #[derive(Debug, Default)]
 pub(crate) struct Rebuilds {
     transfers: Mutex<(u64, BTreeMap<u64, Transfer>)>,
@@ -45,12 +44,13 @@ pub(crate) struct Rebuilds {
 pub(crate) enum Receiver {
     /// It has this entry and is still behind.
     Behind(u64),
-    /// It has caught up, is no member any more, or has not answered for long.
+    /// It has caught up, is no longer a member, or has been silent for too long.
     Gone,
 }
 
 impl Rebuilds {
-    /// Keeps the entries after `after` until the answer is dropped, or for the receiver until it has caught up.
+    /// Keeps the entries after `after` until the hold is dropped or, once the snapshot is installed, until the receiver
+    /// has caught up.
     pub(crate) fn begin(self: &Arc<Self>, after: u64) -> Hold {
         let mut transfers = self.transfers.lock();
         transfers.0 += 1;
@@ -66,14 +66,14 @@ impl Rebuilds {
         Hold { rebuilds, id }
     }
 
-    /// How far the rebuilding of a node is, if it is being rebuilt.
+    /// Returns a node's progress if it is being rebuilt.
     pub(crate) fn of(&self, node: u64) -> Option<Rebuild> {
         let transfers = self.transfers.lock();
         let transfer = transfers.1.values().find(|transfer| transfer.node == Some(node));
         transfer.map(|transfer| transfer.progress)
     }
 
-    /// Takes note of where receivers stand that have installed their snapshots.
+    /// Updates the progress of the receivers that have installed their snapshots.
     pub(crate) fn follow(&self, stands: impl Fn(u64) -> Receiver) {
         self.transfers.lock().1.retain(|_, transfer| {
             let Some(node) = transfer.node.filter(|_| transfer.progress.installed) else {
@@ -89,8 +89,8 @@ impl Rebuilds {
         });
     }
 
-    /// The entry after which the log is kept; `None` if no entry is kept for a rebuild. `excess` tells why those after an
-    /// entry cannot be kept any longer, if so.
+    /// Returns the entry after which the log must be kept, or `None` if no rebuild needs it. `excess` returns a reason
+    /// if the entries after an index can no longer be kept.
     pub(crate) fn kept_after(&self, excess: impl Fn(u64) -> Option<String>) -> Option<u64> {
         if self.ignored.load(Ordering::Relaxed) {
             return None;
@@ -125,7 +125,7 @@ impl Hold {
         }
     }
 
-    /// Sending to a node begins. An earlier snapshot that it had installed counts no more.
+    /// Starts the transfer to a node, replacing any earlier transfer to it.
     pub(crate) fn send_to(&self, node: u64, total_bytes: u64) {
         let is_other = |id: u64, transfer: &mut Transfer| id == self.id || transfer.node != Some(node);
         self.rebuilds
@@ -139,13 +139,13 @@ impl Hold {
         });
     }
 
-    /// So many bytes more were sent.
+    /// Adds to the number of bytes sent.
     pub(crate) fn sent(&self, bytes: usize) {
         let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
         self.update(|transfer| transfer.progress.sent_bytes += bytes);
     }
 
-    /// The receiver has installed the snapshot: the log is kept until it has caught up.
+    /// Marks the snapshot as installed. The log is kept until the receiver has caught up.
     pub(crate) fn installed(&self) {
         self.update(|transfer| transfer.progress.installed = true);
     }
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn log_is_let_go_at_the_bound_and_kept_for_the_next_transfer() {
+    fn log_is_released_at_size_limit_and_kept_for_next_transfer() {
         let rebuilds = Arc::new(Rebuilds::default());
         let (first, second) = (rebuilds.begin(100), rebuilds.begin(200));
         let excess = |after| (after < 150).then(|| "too much".to_owned());

@@ -1,4 +1,4 @@
-//! How the state's rows are laid out in the engine.
+//! Layout of the state's rows in the engine.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -9,20 +9,19 @@ use crate::engine::checksum::{seal, unseal};
 use crate::engine::{EngineError, KeyRange, Table};
 use crate::types::{LogIdRow, StoredMembershipRow};
 
-/// Key in [`Table::StateMeta`] of the row that says what is current.
+/// Key of the [`Current`] row in [`Table::StateMeta`].
 pub(crate) const CURRENT: &[u8] = b"current";
 
-/// Which rows are in force, and where in the log they stand. Written with every batch.
+/// The current generation and its log position. Written with every batch.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Current {
-    /// Rows whose key begins with this.
+    /// The key prefix of the current rows.
     pub generation: u32,
-    /// The last entry in them.
+    /// The last applied entry.
     pub applied: Option<LogIdRow>,
-    /// The last snapshot that was installed: the log may rightly end before `applied` if it
-    /// ends before this.
+    /// The last installed snapshot. If the log ends before this entry, it may also end before `applied`.
     pub installed: Option<LogIdRow>,
-    /// The last revision whose history row is there; 0 before the first.
+    /// The last revision in the history, or 0 if it is empty.
     pub revision: u64,
     /// The members, as of `applied`.
     pub membership: StoredMembershipRow,
@@ -31,7 +30,7 @@ pub(crate) struct Current {
     pub head: Vec<u8>,
 }
 
-/// Byte strings in one piece rather than element by element.
+/// Serializes byte strings in one piece rather than element by element.
 mod serde_bytes_compat {
     use bytes::Bytes;
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -46,7 +45,7 @@ mod serde_bytes_compat {
 }
 
 impl Current {
-    /// Generation 1, with nothing in it.
+    /// Returns an empty generation 1.
     pub(crate) fn empty() -> Self {
         Self {
             generation: 1,
@@ -72,7 +71,7 @@ impl Current {
 /// Tables that hold rows of a generation.
 pub(crate) const TABLES: [Table; 4] = [Table::Records, Table::History, Table::Index, Table::Cluster];
 
-/// The engine's table for one of the state's.
+/// Maps a state machine table to the engine's table.
 pub(crate) fn engine_table(table: StateTable) -> Table {
     match table {
         StateTable::Records => Table::Records,
@@ -82,7 +81,7 @@ pub(crate) fn engine_table(table: StateTable) -> Table {
     }
 }
 
-/// A row's key in the engine.
+/// Prefixes a key with its generation.
 pub(crate) fn full_key(generation: u32, key: &[u8]) -> Vec<u8> {
     let mut full = Vec::with_capacity(4 + key.len());
     full.extend_from_slice(&generation.to_be_bytes());
@@ -90,7 +89,7 @@ pub(crate) fn full_key(generation: u32, key: &[u8]) -> Vec<u8> {
     full
 }
 
-/// The state's key of a row in the engine.
+/// Strips the generation from a key.
 pub(crate) fn bare_key(full: &Bytes) -> Bytes {
     full.slice(4.min(full.len())..)
 }
@@ -105,7 +104,7 @@ pub(crate) fn generation_range(table: Table, generation: u32) -> KeyRange {
     KeyRange { table, from, to }
 }
 
-/// The value of a stored row of the state, or which row of which table is damaged and how.
+/// Verifies a stored row's checksum and returns its value. Errors name the table and row.
 pub(crate) fn value(table: Table, key: &Bytes, sealed: &Bytes) -> Result<Bytes, EngineError> {
     unseal(sealed).map_err(|detail| {
         let hex: String = bare_key(key).iter().take(64).map(|b| format!("{b:02x}")).collect();

@@ -1,6 +1,5 @@
-//! The scrub: every block on disk is read again, and all rows and all records in memory are counted again, slowly, for
-//! as long as the node runs. A disk that flips a bit in a row nobody reads, or memory that does, is found before another
-//! node is asked to rely on it.
+//! The scrub: a slow, periodic check that rereads every disk block and recomputes the digests of all rows and in-memory
+//! records. It finds bit flips in memory and in rarely read rows before another node relies on them.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -17,12 +16,12 @@ use crate::state::health::Health;
 use crate::state::rows::{CURRENT, Current, TABLES, bare_key, generation_range, value};
 use crate::state::shared::Shared;
 
-/// How the scrub goes about its work.
+/// Scrub settings.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
-    /// From the end of one pass to the begin of the next.
+    /// Pause between the end of one pass and the start of the next.
     pub interval: Duration,
-    /// Bytes that are looked at in a second, on disk or in memory.
+    /// Rate limit in bytes per second, for both disk and memory.
     pub bytes_per_s: u64,
 }
 
@@ -35,10 +34,10 @@ impl Default for Settings {
     }
 }
 
-/// Work is done in pieces of this many milliseconds, with pauses between them.
+/// Length of a throttling interval, in milliseconds.
 const PIECE_MS: u64 = 20;
 
-/// Ends the work of a scrub whose task is gone.
+/// Guard that stops the blocking scrub when its task is dropped.
 struct Stop(Arc<AtomicBool>);
 
 impl Drop for Stop {
@@ -47,11 +46,11 @@ impl Drop for Stop {
     }
 }
 
-/// Holds the work down to a rate, and breaks it off when nobody waits for it.
+/// Throttles the scrub, and stops it if its task was dropped.
 struct Pace {
     bytes_per_piece: u64,
     done: u64,
-    /// Whether pauses are real. Simulated time does not pass while a thread sleeps.
+    /// False in a simulation, in which time does not pass while a thread sleeps.
     pauses: bool,
     stop: Arc<AtomicBool>,
 }
@@ -59,7 +58,7 @@ struct Pace {
 impl Pace {
     fn goes_on(&mut self, bytes: usize) -> bool {
         self.done += u64::try_from(bytes).unwrap_or(u64::MAX);
-        // One row may be many pieces long.
+        // One row may exceed the budget of many intervals.
         let pieces = self.done / self.bytes_per_piece;
         self.done %= self.bytes_per_piece;
         for _ in 0..pieces {
@@ -71,7 +70,7 @@ impl Pace {
     }
 }
 
-/// Runs until the task is ended, or something was found: then this node is of no more use, and says so.
+/// Runs until the task is aborted or corruption is found. Corruption is recorded in `health`.
 pub(crate) async fn run(shared: Arc<Shared>, health: Arc<Health>, settings: Settings) {
     let stop = Stop(Arc::default());
     while health.corrupt().is_none() {
@@ -84,7 +83,7 @@ pub(crate) async fn run(shared: Arc<Shared>, health: Arc<Health>, settings: Sett
         };
         let this = shared.clone();
         match shared.threads.run(move || this.scrub(&mut pace)).await {
-            Ok(Ok(Some(revision))) => tracing::info!(%revision, "scrubbed: disk and memory are as they should be"),
+            Ok(Ok(Some(revision))) => tracing::info!(%revision, "scrub finished: no corruption found"),
             Ok(Ok(None)) => {}
             Ok(Err(mismatch)) => health.set_corrupt(format!("found by the scrub: {mismatch}")),
             Err(error) => tracing::warn!(%error, "the scrub did not finish"),
@@ -93,15 +92,15 @@ pub(crate) async fn run(shared: Arc<Shared>, health: Arc<Health>, settings: Sett
 }
 
 impl Shared {
-    /// Counts disk and memory once. `None`: it was broken off, or a snapshot took the place of what was being read.
+    /// Checks disk and memory once. Returns `None` if the pass was stopped, or a snapshot replaced the rows being read.
     fn scrub(&self, pace: &mut Pace) -> Result<Option<Revision>, Mismatch> {
         let on_disk = match self.verify_blocks(pace).and_then(|()| self.scrub_rows(pace)) {
             Ok(Counted::All(revision)) => revision,
             Ok(Counted::Stopped) => return Ok(None),
-            Err(Wrong::Counted(mismatch)) => return Err(mismatch),
-            // Damage is what is looked for; a disk that cannot be read at all shows in what applies.
-            Err(Wrong::Read(error @ EngineError::Corrupt { .. })) => return Err(Mismatch(error.to_string())),
-            Err(Wrong::Read(error)) => {
+            Err(ScrubError::Counted(mismatch)) => return Err(mismatch),
+            // The scrub reports only corruption. An unreadable disk makes apply fail anyway.
+            Err(ScrubError::Read(error @ EngineError::Corrupt { .. })) => return Err(Mismatch(error.to_string())),
+            Err(ScrubError::Read(error)) => {
                 tracing::warn!(%error, "the scrub could not read the disk");
                 return Ok(None);
             }
@@ -111,8 +110,8 @@ impl Shared {
         Ok(Some(on_disk))
     }
 
-    /// What is on the disk, past everything that holds some of it in memory.
-    fn verify_blocks(&self, pace: &mut Pace) -> Result<(), Wrong> {
+    /// Verifies the blocks on disk, bypassing all caches.
+    fn verify_blocks(&self, pace: &mut Pace) -> Result<(), ScrubError> {
         let verified = self.engine.verify(&mut |bytes| {
             if pace.goes_on(bytes) {
                 ControlFlow::Continue(())
@@ -120,12 +119,12 @@ impl Shared {
                 ControlFlow::Break(())
             }
         });
-        verified.map_err(Wrong::Read)
+        verified.map_err(ScrubError::Read)
     }
 
-    /// What the rows come to, as whoever reads them gets them.
-    fn scrub_rows(&self, pace: &mut Pace) -> Result<Counted, Wrong> {
-        // Held, so that its rows stay where they are although a snapshot be installed meanwhile.
+    /// Verifies the rows, as readers see them, against the head.
+    fn scrub_rows(&self, pace: &mut Pace) -> Result<Counted, ScrubError> {
+        // Held so that installing a snapshot does not remove the rows.
         let generation = self.applier.lock().generation.clone();
         let mut ranges = vec![KeyRange {
             table: Table::StateMeta,
@@ -147,11 +146,11 @@ impl Shared {
             }
             let counted = match state_table(table) {
                 None => Current::decode(&sealed)
-                    .map_err(Wrong::Read)
+                    .map_err(ScrubError::Read)
                     .map(|row| current = Some(row)),
                 Some(name) => value(table, &key, &sealed)
-                    .map_err(Wrong::Read)
-                    .and_then(|bytes| tally.row(name, &bare_key(&key), &bytes).map_err(Wrong::Counted)),
+                    .map_err(ScrubError::Read)
+                    .and_then(|bytes| tally.row(name, &bare_key(&key), &bytes).map_err(ScrubError::Counted)),
             };
             match counted {
                 Ok(()) => ControlFlow::Continue(()),
@@ -161,8 +160,8 @@ impl Shared {
                 }
             }
         });
-        visited.map_err(Wrong::Read)?;
-        // A snapshot that was installed between the look at the generation and the pin leaves nothing to compare.
+        visited.map_err(ScrubError::Read)?;
+        // If a snapshot was installed between reading the generation and pinning the rows, there is nothing to compare.
         let replaced = current
             .as_ref()
             .is_none_or(|current| current.generation != generation.0);
@@ -172,7 +171,7 @@ impl Shared {
         outcome?;
         let head = current.map(|current| current.head).unwrap_or_default();
         let finished = tally.finish(&head, &self.publisher.view().state().cluster);
-        finished.map(Counted::All).map_err(Wrong::Counted)
+        finished.map(Counted::All).map_err(ScrubError::Counted)
     }
 }
 
@@ -181,7 +180,7 @@ enum Counted {
     Stopped,
 }
 
-enum Wrong {
+enum ScrubError {
     Read(EngineError),
     Counted(Mismatch),
 }

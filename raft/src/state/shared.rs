@@ -26,16 +26,16 @@ pub(crate) struct Shared {
     pub publisher: Publisher,
     /// The log of the same node, once it is open.
     pub(super) log: OnceLock<Synced>,
-    /// Held while entries are applied and written: never lock it where waiting matters.
+    /// Locked while entries are applied and written. Never lock it on a latency-sensitive path.
     pub applier: Mutex<Applier>,
     /// The last entry whose effects are flushed.
     pub(super) durable: Mutex<Option<LogId>>,
     pub(super) flushing: AtomicBool,
-    /// True if openraft was told of a snapshot, so that it may be asked for one.
+    /// True if openraft knows of a snapshot, and so may request one.
     pub(super) has_snapshot: AtomicBool,
     /// The nodes that are sent snapshots of this state.
     pub rebuilds: Arc<Rebuilds>,
-    /// Bytes of the snapshot that arrives here at the moment.
+    /// Bytes received of the incoming snapshot, if any.
     pub arriving: Mutex<Option<u64>>,
     pub(super) generations: Arc<Generations>,
 }
@@ -63,7 +63,7 @@ impl Shared {
         self.has_snapshot.store(true, Ordering::Relaxed);
     }
 
-    /// Notes an engine's error as the reason to stop, and hands it to openraft.
+    /// Records an engine error as fatal, and converts it for openraft.
     pub(crate) fn failed(&self, error: EngineError) -> io::Error {
         self.fatal.engine(&error);
         error.into()
@@ -91,7 +91,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Flushes beside further applying, if it is time to.
+    /// Starts a flush if one is due, without blocking apply.
     pub(super) async fn flush_if_due(self: &Arc<Self>) -> io::Result<()> {
         let due = {
             let applier = self.applier.lock();

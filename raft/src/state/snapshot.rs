@@ -1,6 +1,6 @@
-//! Snapshots: the rows of the current generation as they are at one instant, in bounded chunks.
+//! Snapshots: a point-in-time copy of the current generation's rows, in bounded chunks.
 //!
-//! Nothing is written to make one. While it is sent, the engine shows it as it was.
+//! A snapshot writes nothing. It is read from a pinned view of the engine while it is sent.
 
 use std::io;
 use std::ops::ControlFlow;
@@ -20,7 +20,7 @@ use crate::state::prune::is_kept;
 use crate::state::rebuild::Hold;
 use crate::state::rows::{Current, TABLES, bare_key, generation_range, value};
 
-/// Chunks that wait for the network.
+/// Number of chunks buffered for sending.
 const CHUNKS_READY: usize = 4;
 
 /// Flag in the table number of a row that belongs to a staged seed.
@@ -66,10 +66,10 @@ pub(crate) struct Outgoing {
     pub total_bytes: u64,
 }
 
-/// A piece of a snapshot on its way out.
+/// An item of an outgoing snapshot.
 pub(crate) enum Piece {
     Chunk(Bytes),
-    /// All chunks came before.
+    /// Marks the end of the chunks.
     End,
 }
 
@@ -77,7 +77,7 @@ impl Outgoing {
     /// The next chunk; `None` at the end.
     ///
     /// # Errors
-    /// The rows could not be read, or whoever read them is gone.
+    /// The rows could not be read, or the reading task ended early.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, EngineError> {
         match self.chunks.recv().await {
             Some(Ok(Piece::Chunk(chunk))) => Ok(Some(chunk)),
@@ -120,7 +120,7 @@ pub(crate) fn encode_chunk(rows: &[ChunkRow]) -> Bytes {
 /// The rows of a chunk.
 ///
 /// # Errors
-/// What is wrong with it, for people.
+/// A description of the damage.
 pub(crate) fn decode_chunk(chunk: &Bytes) -> Result<Vec<ChunkRow>, String> {
     codec::decode(Format::Snapshot, &unseal(chunk)?).map_err(|e| e.to_string())
 }
@@ -147,7 +147,7 @@ pub(crate) async fn export(
                         pinned.take().map(|pinned| pinned.send(()));
                         true
                     }
-                    // Fails when the snapshot is not wanted any more.
+                    // Fails if the receiver was dropped.
                     Event::Piece(piece) => sender.blocking_send(piece).is_ok(),
                 });
             });
@@ -193,7 +193,7 @@ enum Event {
     Piece(Result<Piece, EngineError>),
 }
 
-/// Reads a generation; `sink` says whether it wants more.
+/// Reads a generation, and stops early if `sink` returns false.
 fn read(engine: &dyn Engine, scope: Scope, chunk_bytes: usize, sink: &mut dyn FnMut(Event) -> bool) {
     let ranges = scope.ranges();
     let mut rows = Vec::new();

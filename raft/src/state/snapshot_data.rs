@@ -1,4 +1,4 @@
-//! openraft's view of a snapshot.
+//! Snapshot types for openraft.
 
 use std::io;
 use std::sync::Arc;
@@ -11,10 +11,10 @@ use crate::state::shared::Shared;
 use crate::state::snapshot::Outgoing;
 use crate::types::{CommittedLeaderId, Endpoint, SnapshotMeta, TypeConfig};
 
-/// A snapshot as openraft hands it around.
+/// A snapshot with its metadata, as openraft passes it.
 pub(crate) type StateSnapshot = Snapshot<CommittedLeaderId, u64, Endpoint, SnapshotData>;
 
-/// The content of a snapshot: on its way out, or arrived.
+/// The content of an outgoing or received snapshot.
 pub struct SnapshotData(pub(crate) Content);
 
 pub(crate) enum Content {
@@ -22,7 +22,7 @@ pub(crate) enum Content {
     Outgoing(Outgoing),
     /// Written beside the current state, complete.
     Staged(Box<Staged>),
-    /// Known to be possible; nothing was read for it.
+    /// Metadata only. No content was read.
     Described,
 }
 
@@ -36,8 +36,8 @@ impl std::fmt::Debug for SnapshotData {
     }
 }
 
-/// Makes openraft's snapshots: flushes the state store, so that the log may be purged up to what
-/// was applied before. No content is read for it: that is done on demand.
+/// Builds openraft's snapshots by flushing the state store, so that the log can be purged up to the applied entry. The
+/// content is read later, on demand.
 pub struct Builder {
     pub(crate) shared: Arc<Shared>,
     pub(crate) meta: SnapshotMeta,

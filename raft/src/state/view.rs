@@ -1,4 +1,4 @@
-//! What a reader sees: the state at one point of the log, and the history up to it.
+//! Read access to the state at one log position, and to the history up to it.
 
 mod replica;
 
@@ -16,14 +16,13 @@ pub use self::replica::TrailEntry;
 
 /// The state after some log entry, and the history that led to it. Cheap to clone; never changes.
 ///
-/// Reads of history go to the state store and block for as long as that takes (microseconds when
-/// cached): long ranges belong on a blocking thread.
+/// History reads block on the state store, for microseconds if cached. Read long ranges on a blocking thread.
 #[derive(Clone)]
 pub struct View {
     pub(crate) inner: Arc<Published>,
 }
 
-/// What one apply batch publishes.
+/// The data published after one apply batch.
 pub(crate) struct Published {
     pub(crate) state: State,
     pub(crate) applied_index: Option<u64>,
@@ -55,13 +54,12 @@ impl View {
         self.inner.applied_index
     }
 
-    /// The oldest revision whose history can be had.
+    /// Returns the oldest revision whose history is available.
     pub fn oldest(&self) -> Revision {
         self.state().mesh.floor().max(self.inner.history.oldest())
     }
 
-    /// Refuses what begins before the oldest revision. Asked after a read: rows are removed while others are read, and
-    /// what was read from the oldest on is whole.
+    /// Fails if `first` is compacted. Call it after a read, because rows are pruned concurrently.
     fn whole_from(&self, first: Revision) -> Result<(), Error> {
         let oldest = self.oldest();
         if first < oldest {
@@ -70,8 +68,7 @@ impl View {
         Ok(())
     }
 
-    /// Everything that happened in one revision. `None` when it lies in the future of this view
-    /// or below the compaction floor.
+    /// Returns the unit of a revision, or `None` if it is later than this view or below the compaction floor.
     ///
     /// # Errors
     /// [`Error::History`]: the row could not be read, or is damaged.
@@ -83,8 +80,7 @@ impl View {
         Ok(unit.filter(|_| revision >= self.oldest()))
     }
 
-    /// The units of a range of revisions, oldest first, at most `limit`. Those in the future of
-    /// this view are left out.
+    /// Returns at most `limit` units of a range, oldest first. Omits revisions later than this view.
     ///
     /// # Errors
     /// [`Error::Compacted`]: the range begins below the floor. [`Error::History`]: a row could not be read, or is
@@ -100,12 +96,11 @@ impl View {
         Ok(units)
     }
 
-    /// The units of a range of revisions, newest first, at most `limit`. Those in the future of
-    /// this view are left out.
+    /// Returns at most `limit` units of a range, newest first. Omits revisions later than this view.
     ///
     /// # Errors
-    /// [`Error::Compacted`]: those asked for reach below the floor. [`Error::History`]: a row could not be read, or is
-    /// damaged.
+    /// [`Error::Compacted`]: the requested units extend below the floor. [`Error::History`]: a row could not be read,
+    /// or is damaged.
     pub fn units_newest_first(
         &self,
         range: RangeInclusive<Revision>,
@@ -121,11 +116,10 @@ impl View {
         Ok(units)
     }
 
-    /// Visits the units of a range of revisions, oldest first, however many. Stops at the first
-    /// error.
+    /// Visits all units of a range, oldest first. Stops at the first error.
     ///
     /// # Errors
-    /// Those of `visit`; [`Error::Compacted`]: the floor has passed what was still to be visited; [`Error::History`]: a
+    /// Any error of `visit`. [`Error::Compacted`]: the floor has passed an unvisited revision. [`Error::History`]: a
     /// row could not be read, or is damaged.
     pub fn each_unit(
         &self,
@@ -158,7 +152,7 @@ impl View {
         }
     }
 
-    /// A record as it was at a revision. `None` where it did not exist then.
+    /// Returns a record as of a revision, or `None` if it did not exist then.
     ///
     /// # Errors
     /// [`Error::Compacted`]: the revision is below the floor. [`Error::History`]: a row could not be read, or is
@@ -175,7 +169,7 @@ impl View {
         Ok(found)
     }
 
-    /// The revisions below one that changed a record, newest first, at most `limit`, as far as history is kept.
+    /// Returns at most `limit` retained revisions before `below` that changed a record, newest first.
     ///
     /// # Errors
     /// [`Error::History`]: a row could not be read, or is damaged.
@@ -213,8 +207,8 @@ impl View {
         Ok(units)
     }
 
-    /// The oldest revision that is kept and did not happen before `mesh_time_ms`: the next one to come where all of them
-    /// did. Mesh time never steps back, so this looks at few rows, however many there are.
+    /// Returns the oldest retained revision at or after `mesh_time_ms`, or the next revision if there is none. Mesh
+    /// time never decreases, so this is a binary search.
     ///
     /// # Errors
     /// [`Error::Compacted`]: the floor moved meanwhile. [`Error::History`]: a row could not be read, or is damaged.

@@ -1,4 +1,4 @@
-//! Detects a leader that a majority answers, but that cannot commit because a needed voter lacks the log.
+//! Detects a leader that reaches a majority but cannot commit, because a needed voter lacks the log.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Why a cluster cannot commit anything, as one node sees it, in words.
+//! Explains why a cluster cannot commit, from one node's point of view.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,49 +10,49 @@ use crate::consensus::lead::Resignation;
 use crate::error::listed;
 use crate::status::{Role, Trouble, VoterChange};
 
-/// Elections are shorter than this, and are not logged.
+/// Minimum duration of an outage before it is logged. Normal elections are shorter.
 const LOGGED_AFTER: Duration = Duration::from_secs(3);
 
-/// A cluster without a confirmed leader, as one node sees it.
-pub(crate) struct Sight {
+/// One node's observations of a cluster without a confirmed leader.
+pub(crate) struct ClusterView {
     pub own: NodeId,
     pub role: Role,
     pub voters: BTreeSet<u64>,
-    /// The other members that answer this node.
+    /// The other members that respond to this node.
     pub answering: BTreeSet<u64>,
-    /// Nodes that are being rebuilt: they have no vote.
+    /// Nodes that are being rebuilt, and so cannot vote.
     pub rebuilt: BTreeSet<u64>,
-    /// Nodes with a `CORRUPT` alarm: they have no vote either.
+    /// Nodes with a `CORRUPT` alarm, which cannot vote either.
     pub corrupt: BTreeSet<u64>,
     pub change: Option<VoterChange>,
-    /// The leader that this node hears from and that does not serve, with its last error.
+    /// The leader, with its last error, if it sends heartbeats but fails reads.
     pub failing_leader: Option<(u64, String)>,
-    /// Why silent members were not reached.
+    /// The connection errors of silent members.
     pub errors: Vec<String>,
     pub round_trip: Duration,
     pub resigned: Option<Resignation>,
 }
 
-impl Sight {
+impl ClusterView {
     fn answering_of(&self, voters: &BTreeSet<u64>) -> BTreeSet<u64> {
         let answers = |node: &u64| *node == self.own.0 || self.answering.contains(node);
         voters.iter().copied().filter(answers).collect()
     }
 }
 
-/// Says what keeps a cluster from having a leader that a majority confirms.
-pub(crate) fn explain(sight: &Sight) -> Trouble {
-    let own = sight.own;
-    if let Some((leader, error)) = &sight.failing_leader {
+/// Explains why a cluster has no confirmed leader.
+pub(crate) fn explain(view: &ClusterView) -> Trouble {
+    let own = view.own;
+    if let Some((leader, error)) = &view.failing_leader {
         return Trouble {
             reason: format!("node {leader} leads, and no majority confirms it"),
             hint: format!("ask node {leader} with --consistency local: it names the nodes that do not answer"),
             error: Some(error.clone()),
         };
     }
-    let shortfall = match &sight.change {
-        None => shortfall(sight, &sight.voters),
-        Some(VoterChange { from, to }) => shortfall(sight, from).or_else(|| shortfall(sight, to)).map(|trouble| {
+    let shortfall = match &view.change {
+        None => shortfall(view, &view.voters),
+        Some(VoterChange { from, to }) => shortfall(view, from).or_else(|| shortfall(view, to)).map(|trouble| {
             let (from, to, why) = (listed(from), listed(to), &trouble.reason);
             let reason = format!("the voters are changing from {from} to {to}, and each set must agree: {why}");
             Trouble { reason, ..trouble }
@@ -61,10 +61,10 @@ pub(crate) fn explain(sight: &Sight) -> Trouble {
     if let Some(trouble) = shortfall {
         return trouble;
     }
-    let answering = sight.answering_of(&sight.voters);
-    let answer = format!("{} of {} voters answer node {own}", answering.len(), sight.voters.len());
-    if sight.role == Role::Leader {
-        let ms = sight.round_trip.as_millis();
+    let answering = view.answering_of(&view.voters);
+    let answer = format!("{} of {} voters answer node {own}", answering.len(), view.voters.len());
+    if view.role == Role::Leader {
+        let ms = view.round_trip.as_millis();
         return Trouble {
             reason: format!(
                 "{answer}, but too few confirm in time that it leads (round trip {ms} ms): their disks or processors are slow"
@@ -73,7 +73,7 @@ pub(crate) fn explain(sight: &Sight) -> Trouble {
             error: None,
         };
     }
-    let since = match &sight.resigned {
+    let since = match &view.resigned {
         Some(Resignation { at, reason }) => {
             let ago = at.elapsed().as_secs();
             format!("; node {own} stepped down as leader {ago} s ago: {reason}")
@@ -89,13 +89,13 @@ pub(crate) fn explain(sight: &Sight) -> Trouble {
 }
 
 /// Explains why a set of voters has no majority. Returns `None` if it has one.
-fn shortfall(sight: &Sight, voters: &BTreeSet<u64>) -> Option<Trouble> {
-    let own = sight.own;
+fn shortfall(view: &ClusterView, voters: &BTreeSet<u64>) -> Option<Trouble> {
+    let own = view.own;
     let needed = voters.len() / 2 + 1;
-    let answering = sight.answering_of(voters);
+    let answering = view.answering_of(voters);
     let silent: BTreeSet<u64> = voters.difference(&answering).copied().collect();
-    let rebuilt: BTreeSet<u64> = &answering & &sight.rebuilt;
-    let corrupt = &(&answering & &sight.corrupt) - &rebuilt;
+    let rebuilt: BTreeSet<u64> = &answering & &view.rebuilt;
+    let corrupt = &(&answering & &view.corrupt) - &rebuilt;
     let quorum = format!("a quorum needs {needed} of the {} voters", voters.len());
     if answering.len() < needed {
         let reached = match answering.len() {
@@ -106,7 +106,7 @@ fn shortfall(sight: &Sight, voters: &BTreeSet<u64>) -> Option<Trouble> {
                 named(answering.iter().filter(|node| **node != own.0))
             ),
         };
-        let resigned = match &sight.resigned {
+        let resigned = match &view.resigned {
             Some(Resignation { at, .. }) => format!("; it stepped down as leader {} s ago", at.elapsed().as_secs()),
             None => String::new(),
         };
@@ -116,7 +116,7 @@ fn shortfall(sight: &Sight, voters: &BTreeSet<u64>) -> Option<Trouble> {
                 "start {} if down; if running, restore the network between the nodes",
                 named(&silent)
             ),
-            error: sight.errors.first().cloned(),
+            error: view.errors.first().cloned(),
         });
     }
     if answering.len() - rebuilt.len() - corrupt.len() < needed {
@@ -150,7 +150,7 @@ pub(super) fn named<'a>(nodes: impl IntoIterator<Item = &'a u64>) -> String {
     format!("{noun} {}", listed(nodes))
 }
 
-/// Logs troubles that last: once when one is noticed, and once when it is over.
+/// Logs a lasting outage once at its start and once at its end.
 #[derive(Debug, Default)]
 pub(crate) struct TroubleLog {
     began: Option<Instant>,
@@ -167,7 +167,7 @@ impl TroubleLog {
             return;
         };
         let began = *self.began.get_or_insert_with(Instant::now);
-        // The hint names the nodes; the reason has times in it.
+        // Compares hints, because they name the nodes, while reasons contain changing durations.
         if began.elapsed() >= LOGGED_AFTER && self.said.as_ref() != Some(&trouble.hint) {
             tracing::warn!(
                 reason = trouble.detail(),
@@ -183,8 +183,8 @@ impl TroubleLog {
 mod tests {
     use super::*;
 
-    fn sight(role: Role, voters: u64, answering: &[u64], rebuilt: &[u64]) -> Sight {
-        Sight {
+    fn view(role: Role, voters: u64, answering: &[u64], rebuilt: &[u64]) -> ClusterView {
+        ClusterView {
             own: NodeId(1),
             role,
             voters: (1..=voters).collect(),
@@ -199,14 +199,14 @@ mod tests {
         }
     }
 
-    fn said(sight: &Sight) -> String {
-        let Trouble { reason, hint, .. } = explain(sight);
+    fn said(view: &ClusterView) -> String {
+        let Trouble { reason, hint, .. } = explain(view);
         format!("{reason} | {hint}")
     }
 
     #[tokio::test]
     async fn a_partition_names_the_nodes_that_do_not_answer() {
-        let said = said(&sight(Role::Follower, 5, &[2], &[]));
+        let said = said(&view(Role::Follower, 5, &[2], &[]));
         assert!(
             said.contains("needs 3 of the 5 voters, and node 1 reaches only node 2"),
             "{said}"
@@ -216,40 +216,40 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nodes_that_run_are_not_to_be_started() {
+    async fn hint_does_not_suggest_starting_running_nodes() {
         for role in [Role::Leader, Role::Follower, Role::Candidate] {
-            let said = said(&sight(role, 3, &[2, 3], &[]));
+            let said = said(&view(role, 3, &[2, 3], &[]));
             assert!(
                 said.contains("3 of 3 voters answer") && !said.contains("start"),
                 "{said}"
             );
         }
-        let said = said(&sight(Role::Leader, 3, &[2, 3], &[]));
+        let said = said(&view(Role::Leader, 3, &[2, 3], &[]));
         assert!(said.contains("round trip 210 ms"), "{said}");
     }
 
     #[tokio::test]
     async fn corrupt_voter_is_not_mistaken_for_an_election() {
-        let mut sight = sight(Role::Follower, 3, &[2], &[]);
-        sight.corrupt.insert(2);
-        let said = said(&sight);
+        let mut view = view(Role::Follower, 3, &[2], &[]);
+        view.corrupt.insert(2);
+        let said = said(&view);
         assert!(said.contains("node 2 because of a CORRUPT alarm"), "{said}");
         assert!(said.contains("start node 3"), "{said}");
     }
 
     #[tokio::test]
     async fn stuck_voter_change_is_not_mistaken_for_slow_disks() {
-        let mut sight = sight(Role::Leader, 3, &[2], &[]);
+        let mut view = view(Role::Leader, 3, &[2], &[]);
         let (from, to) = ([1, 2, 3].into(), [1, 3].into());
-        sight.change = Some(VoterChange { from, to });
-        let said = said(&sight);
+        view.change = Some(VoterChange { from, to });
+        let said = said(&view);
         assert!(said.contains("changing from 1, 2, 3 to 1, 3"), "{said}");
         assert!(said.contains("start node 3"), "{said}");
     }
 
     #[tokio::test]
-    async fn a_node_that_is_being_rebuilt_is_no_vote() {
-        let said = said(&sight(Role::Follower, 3, &[2], &[2]));
+    async fn rebuilding_node_is_reported_as_unable_to_vote() {
+        let said = said(&view(Role::Follower, 3, &[2], &[2]));
         assert!(
             said.contains("no vote comes from node 2 until a leader has rebuilt it"),
             "{said}"

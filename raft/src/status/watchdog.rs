@@ -1,4 +1,4 @@
-//! Watches over a node: keeps its status current, and notes when it cannot go on.
+//! Keeps a node's status current, and detects fatal conditions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,20 +30,20 @@ use crate::status::trouble::{self, TroubleLog};
 use crate::status::{Member, Quorum, Role, Status, Trouble, VoterChange, stall};
 use crate::types::TypeConfig;
 
-/// Status is made anew at most this often...
+/// Minimum interval between status updates.
 const PERIOD_MIN: Duration = Duration::from_millis(20);
-/// ...and at least this often, for times since last contact.
+/// Maximum interval between status updates, which keeps the last-contact times current.
 const PERIOD_MAX: Duration = Duration::from_millis(500);
 
-/// A node that has heard from no leader for so many times the time after which a leader is unconfirmed cannot believe that
-/// its cluster commits. More than once, since a heartbeat may be late on a busy machine.
+/// A follower reports no quorum after this many times [`Timing::unconfirmed_after`] without leader contact. Above 1,
+/// because heartbeats may be late on a busy machine.
 const SILENT_LEASES: u32 = 3;
 
-/// For how long a node looks for a leader before it believes few that say it was removed.
+/// Time without a leader after which a node accepts a minority's claim that it was removed.
 const REMOVED_AFTER: Duration = Duration::from_secs(10);
 
-/// What is watched.
-pub(crate) struct Watched {
+/// The components from which the status is computed.
+pub(crate) struct StatusMonitor {
     pub own: NodeId,
     pub raft: Raft,
     pub proposer: Arc<Proposer>,
@@ -59,7 +59,7 @@ pub(crate) struct Watched {
     pub leader_check: Arc<LeaderCheck>,
 }
 
-impl Watched {
+impl StatusMonitor {
     pub(crate) fn new(proposer: Arc<Proposer>, campaign: Arc<Campaign>, machine: StateMachine, pool: Pool) -> Self {
         Self {
             own: proposer.own,
@@ -78,7 +78,7 @@ impl Watched {
         }
     }
 
-    /// Runs until the task is ended.
+    /// Runs until the task is aborted.
     pub(crate) async fn run(self: Arc<Self>, sender: watch::Sender<Status>) {
         let mut metrics = self.raft.metrics();
         let mut refused_by = self.refused_by.watch();
@@ -89,7 +89,7 @@ impl Watched {
             if status.is_leader() {
                 self.proposer.take_over_clock();
                 if status.quorum.ok {
-                    self.campaign.heard.note();
+                    self.campaign.leader_contact.note();
                 }
             }
             troubles.note(status.trouble.as_ref().or(status.stall.as_ref()));
@@ -98,7 +98,7 @@ impl Watched {
                 self.pool.retain(&current);
                 members = current;
             }
-            self.judge(&status, &refused_by.borrow_and_update());
+            self.check_fatal(&status, &refused_by.borrow_and_update());
             sender.send_if_modified(|old| {
                 let changed = *old != status;
                 *old = status;
@@ -107,7 +107,7 @@ impl Watched {
             sleep(PERIOD_MIN).await;
             tokio::select! {
                 changed = metrics.changed() => if changed.is_err() {
-                    // openraft is gone: shut down, or stopped by an error that `judge` has seen.
+                    // openraft is gone: shut down, or stopped by an error that `check_fatal` has seen.
                     sleep(PERIOD_MAX).await;
                 },
                 _ = refused_by.changed() => {}
@@ -116,36 +116,39 @@ impl Watched {
         }
     }
 
-    /// Whether the word of fewer than a majority is to be believed: nobody has led this node for a while.
+    /// Returns true if this node has had no leader for [`REMOVED_AFTER`]. It then accepts a minority's claim that it
+    /// was removed.
     ///
-    /// So it is after a recovery: most of those that the node knew are gone, and its cluster goes on without it. Why this
-    /// is safe: each of those who said so has proven by its certificate to be a member that this node knows, and tells
-    /// what its cluster has committed; nothing takes a node off the list of removed ones, so no old copy says it by
-    /// mistake. One that recovered alone although a majority was there is wrong, and does not stop that majority: it has
-    /// a leader. And a node that stops loses nothing: its disk is as it was.
-    fn nobody_leads(&self) -> bool {
-        self.campaign.heard.silence() > REMOVED_AFTER
+    /// That happens after a recovery: most members that the node knew are gone, and the cluster continues without it.
+    /// This is safe for these reasons:
+    ///
+    /// - Each claimant has proved by its certificate that it is a known member, and reports committed state.
+    /// - Removal is permanent, so a stale copy cannot report it by mistake.
+    /// - A node that was wrongly recovered alone cannot stop a live majority, because that majority has a leader.
+    /// - Stopping loses no data.
+    fn is_leaderless(&self) -> bool {
+        self.campaign.leader_contact.silence() > REMOVED_AFTER
     }
 
-    /// Notes a reason to stop, if there is one.
-    fn judge(&self, status: &Status, refused_by: &BTreeMap<u64, RefusalCode>) {
+    /// Records a fatal error if the node must stop.
+    fn check_fatal(&self, status: &Status, refused_by: &BTreeMap<u64, RefusalCode>) {
         if self.machine.publisher().view().state().cluster.is_removed(self.own) {
             let detail = "the cluster has removed this node".to_owned();
             self.fatal.set(Fatal::new(FatalKind::Removed, detail));
         }
-        // One node may be behind; a majority cannot have made it up.
+        // A single node may be out of date, but a majority cannot be wrong.
         let by = |code| refused_by.values().filter(|found| **found == code).count();
         let is_majority = |count: usize| count > 0 && count >= status.quorum.needed.max(1);
         let removed = by(RefusalCode::Removed);
-        if is_majority(removed) || (removed > 0 && self.nobody_leads()) {
+        if is_majority(removed) || (removed > 0 && self.is_leaderless()) {
             self.fatal
-                .set(Fatal::new(FatalKind::Removed, told(refused_by, self.own)));
+                .set(Fatal::new(FatalKind::Removed, removal_message(refused_by, self.own)));
         }
         let stale = by(RefusalCode::StaleDirectory);
         if is_majority(stale) {
             let detail = format!(
-                "{stale} nodes say that this data directory is an old copy, or not that of node {}: what the node \
-                 acknowledged since is not in it. Empty the directory and start the node again; the others rebuild it",
+                "{stale} nodes report that this data directory is an old copy, or not that of node {}: it lacks \
+                 writes that the node has acknowledged. Empty the directory and start the node again; the others rebuild it",
                 self.own
             );
             self.fatal.set(Fatal::new(FatalKind::Foreign, detail));
@@ -157,13 +160,13 @@ impl Watched {
         }
     }
 
-    /// What is known now.
+    /// Computes the current status.
     pub(crate) fn status(&self) -> Status {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let late = self.timing.unconfirmed_after();
-        // openraft goes on naming a leader that is gone.
-        let hears = self.campaign.heard.silence() <= late * SILENT_LEASES;
+        // openraft keeps reporting a dead leader.
+        let hears = self.campaign.leader_contact.silence() <= late * SILENT_LEASES;
         let follows = metrics.current_leader.is_some() && hears;
         let recovering = self.recovery.is_recovering();
         let mut rebuilt = self.contacts.empty(self.machine.publisher().view().position().revision);
@@ -173,7 +176,7 @@ impl Watched {
         let mut quorum = quorum(&metrics, &members, late, follows);
         quorum.ok &= failing_leader.is_none();
         let trouble = (!quorum.ok && !members.is_empty()).then(|| {
-            trouble::explain(&trouble::Sight {
+            trouble::explain(&trouble::ClusterView {
                 own: self.own,
                 role: role(&metrics),
                 voters: members.iter().filter(|m| m.voter).map(|m| m.node.0).collect(),
@@ -187,7 +190,8 @@ impl Watched {
                 resigned: self.lead.resignation(),
             })
         });
-        // A node without a membership cannot look for another leader, and goes by what it hears.
+        // A node without a membership cannot look for another leader, so it reports one only while it receives
+        // heartbeats.
         let leader = metrics.current_leader.filter(|_| hears || !members.is_empty());
         let leader = leader.map(|leader| {
             let endpoint = metrics.membership_config.get_node(&leader);
@@ -225,8 +229,8 @@ impl Watched {
     }
 }
 
-/// Who said that this node was removed, and what to do.
-fn told(refused_by: &BTreeMap<u64, RefusalCode>, own: NodeId) -> String {
+/// Builds the removal message: the nodes that reported it, and the remedy.
+fn removal_message(refused_by: &BTreeMap<u64, RefusalCode>, own: NodeId) -> String {
     let by = refused_by.iter().filter(|(_, code)| **code == RefusalCode::Removed);
     let by: Vec<String> = by.map(|(node, _)| node.to_string()).collect();
     format!(
@@ -237,7 +241,7 @@ fn told(refused_by: &BTreeMap<u64, RefusalCode>, own: NodeId) -> String {
     )
 }
 
-impl Watched {
+impl StatusMonitor {
     /// Returns the nodes with a `CORRUPT` alarm, which do not vote.
     fn corrupt(&self) -> BTreeSet<u64> {
         let view = self.machine.publisher().view();
@@ -246,8 +250,8 @@ impl Watched {
         nodes.filter(has_alarm).collect()
     }
 
-    /// `follows`: whether there is a leader that was heard from lately. Then it alone knows who answers; otherwise each
-    /// node tells whom it reaches. `rebuilt`: the nodes that are being rebuilt.
+    /// Builds the member list. `follows` is true after recent leader contact: then only the leader reports last
+    /// contacts. Otherwise each node reports its own probes. `rebuilt` holds the nodes that are being rebuilt.
     fn members(&self, metrics: &RaftMetrics<TypeConfig>, follows: bool, rebuilt: &BTreeSet<u64>) -> Vec<Member> {
         let membership = metrics.membership_config.membership();
         let voters: BTreeSet<u64> = membership.voter_ids().collect();
@@ -268,7 +272,7 @@ impl Watched {
                 _ => None,
             };
             let heard = metrics.heartbeat.as_ref().and_then(|h| h.get(id)).copied().flatten();
-            // A follower that answers has some entry in common with its leader, except in the first moment of a term.
+            // A responding follower shares some entry with its leader, except at the very start of a term.
             let lost_its_log = leads && !own && heard.is_some() && matched.is_none() && is_settled;
             let last_contact = match (leads, own) {
                 (true, false) => heard.map(|at| at.elapsed()),
@@ -330,15 +334,15 @@ fn stall(metrics: &RaftMetrics<TypeConfig>, members: &[Member], late: Duration) 
     stall::explain(sets, members, &answering(members, late), committed.index)
 }
 
-/// `late`: a voter whose last answer to the leader is older does not count. `follows`: whether there is a leader that was
-/// heard from lately.
+/// Computes quorum health. A voter does not count if its last response to the leader is older than `late`. `follows` is
+/// true after recent leader contact.
 fn quorum(metrics: &RaftMetrics<TypeConfig>, members: &[Member], late: Duration, follows: bool) -> Quorum {
     let leads = metrics.state == ServerState::Leader;
-    // Without a leader members are asked once a second.
+    // Without a leader, members are probed once a second.
     let late = if leads { late } else { contacts::SILENT_AFTER };
     let fresh = answering(members, late);
     let configs = metrics.membership_config.membership().get_joint_config();
-    // While a change is under way a majority of each set is needed.
+    // During a change, a majority of each set is needed.
     let ok_in_all = !configs.is_empty()
         && configs
             .iter()
@@ -348,7 +352,7 @@ fn quorum(metrics: &RaftMetrics<TypeConfig>, members: &[Member], late: Duration,
         voters,
         needed: if voters == 0 { 0 } else { voters / 2 + 1 },
         reachable: members.iter().filter(|m| m.voter && fresh.contains(&m.node.0)).count(),
-        // A node without a membership cannot tell.
+        // A node without a membership cannot know.
         ok: if leads { ok_in_all } else { follows && voters > 0 },
     }
 }

@@ -46,11 +46,10 @@ where
     }
 }
 
-/// Runs the suite, each of its tests on engines that `open` makes, empty ones every time. Whatever
-/// they live in goes with the guard that it makes as well.
+/// Runs the suite. `open` creates empty engines for each test, and a guard that keeps their storage alive.
 ///
 /// # Errors
-/// What failed. Most failures panic instead.
+/// A description of the failure. Most failures panic instead.
 pub fn storage_suite<G: Send + Sync + 'static>(
     threads: Threads,
     open: impl Fn() -> (G, Engines) + Send + Sync,

@@ -1,4 +1,4 @@
-//! Connections that take time, and that can be cut while they are open.
+//! Connections with latency, which can be cut while they are open.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,17 +11,17 @@ use tokio::time::{Instant, sleep_until};
 
 /// Bytes that are read at once.
 const PIECE_BYTES: usize = 64 << 10;
-/// Pieces on their way in one direction.
+/// Maximum number of pieces in flight per direction.
 const PIECES: usize = 4_096;
 
-/// How the links of a network are at the moment.
+/// The current latency and partitions of a network.
 #[derive(Clone, Default, Debug)]
 pub(super) struct Conditions {
-    /// One way, on every link.
+    /// One-way latency of every link.
     pub latency: Duration,
-    /// Up to this much more, different for every piece.
+    /// Maximum extra delay, which varies per piece.
     pub jitter: Duration,
-    /// From whom to whom nothing gets through, by URI.
+    /// The blocked pairs of sender and receiver, by URI.
     pub cut: BTreeSet<(String, String)>,
 }
 
@@ -40,7 +40,7 @@ impl Wires {
         self.0.send_modify(change);
     }
 
-    /// The two ends of a connection.
+    /// Returns the two ends of a new connection.
     pub(super) fn connect(&self, from: &str, to: &str, bytes: usize) -> (DuplexStream, DuplexStream) {
         let (near, wire_near) = tokio::io::duplex(bytes);
         let (wire_far, far) = tokio::io::duplex(bytes);
@@ -58,7 +58,7 @@ impl Wires {
 
 type Piece = (Instant, BytesMut);
 
-/// Reads what is sent, and notes when it arrives.
+/// Reads the sent bytes, and stamps each piece with its arrival time.
 async fn take_in(mut read: ReadHalf<DuplexStream>, pieces: mpsc::Sender<Piece>, wires: Wires) {
     let mut count: u32 = 0;
     loop {
@@ -80,7 +80,7 @@ async fn take_in(mut read: ReadHalf<DuplexStream>, pieces: mpsc::Sender<Piece>, 
     }
 }
 
-/// Delivers what has arrived, in order. Nothing is lost on a link that is cut: TCP sends it again once the link is whole.
+/// Delivers due pieces in order. A cut link loses nothing, because TCP retransmits once the link is restored.
 async fn hand_out(
     mut write: WriteHalf<DuplexStream>,
     mut pieces: mpsc::Receiver<Piece>,

@@ -1,4 +1,4 @@
-//! A log entry, and its one encoding: the row on disk and the bytes on the wire are the same.
+//! A log entry and its encoding, which is identical on disk and on the wire.
 //!
 //! `[version u8][kind u8][term u64][index u64][payload][crc32 u32]`, numbers big-endian, the
 //! checksum over all that precedes it.
@@ -21,7 +21,7 @@ const MEMBERSHIP: u8 = 2;
 const HEADER_BYTES: usize = 18;
 const CHECKSUM_BYTES: usize = 4;
 
-/// What a row has besides the command in it, in bytes.
+/// Bytes of a row in addition to its command.
 pub(crate) const ROW_OVERHEAD: usize = HEADER_BYTES + CHECKSUM_BYTES;
 
 /// An entry of the log.
@@ -29,19 +29,19 @@ pub(crate) const ROW_OVERHEAD: usize = HEADER_BYTES + CHECKSUM_BYTES;
 pub struct LogEntry {
     log_id: LogId,
     payload: Payload,
-    /// The encoding, once it is known.
+    /// The cached encoding.
     row: Option<Bytes>,
 }
 
 never_serialized!(LogEntry);
 
 impl LogEntry {
-    /// What it carries.
+    /// Returns the payload.
     pub(crate) fn payload(&self) -> &Payload {
         &self.payload
     }
 
-    /// The encoding; made on first use and kept. The command is then a part of it, and not held twice.
+    /// Returns the encoding, and caches it on first use. The command then shares the row's buffer.
     pub(crate) fn row(&mut self) -> Bytes {
         if let Some(row) = &self.row {
             return row.clone();
@@ -54,7 +54,7 @@ impl LogEntry {
         row
     }
 
-    /// Bytes it takes on disk, or will.
+    /// Returns the size on disk, in bytes. It is estimated if the entry is not encoded yet.
     pub(crate) fn size(&self) -> usize {
         match (&self.row, &self.payload) {
             (Some(row), _) => row.len(),
@@ -66,7 +66,7 @@ impl LogEntry {
     /// Decodes a row. The entry keeps a reference to it.
     ///
     /// # Errors
-    /// It is damaged, or of a version that another release reads.
+    /// The row is damaged, or has another release's version.
     pub(crate) fn decode(row: Bytes) -> Result<Self, codec::Error> {
         let wrong = |why: String| codec::Error::Payload {
             format: Format::LogRow,
@@ -89,7 +89,7 @@ impl LogEntry {
         let (term, index) = (number(&row[2..10]), number(&row[10..18]));
         if term.max(index) > NUMBER_MAX {
             return Err(wrong(format!(
-                "term {term}, index {index}: nobody can have counted so far"
+                "term {term}, index {index}: out of range"
             )));
         }
         let log_id = log_id(term, index);
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_come_back_as_they_were() {
+    fn rows_round_trip() {
         let nodes = BTreeMap::from([(
             1,
             Endpoint {
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn row_of_another_version_is_told_from_a_damaged_one() {
+    fn row_of_another_version_is_distinguished_from_corrupt_row() {
         let mut row = normal(b"abc").row().to_vec();
         row[0] = 2;
         let body = row.len() - CHECKSUM_BYTES;
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_log_id_is_a_new_row() {
+    fn changing_log_id_invalidates_cached_row() {
         let mut entry = normal(b"abc");
         let before = entry.row();
         entry.set_log_id(log_id(4, 8));

@@ -10,8 +10,8 @@ use super::ids::Endpoint;
 
 pub(crate) type Payload = EntryPayload<Command, u64, Endpoint>;
 
-/// An encoded entry of the state machine. Encoded once, when it is proposed; decoded once per
-/// node, when it is applied; the same bytes on every disk and wire in between.
+/// An encoded state machine entry. It is encoded once on proposal, and decoded once per node on apply. The bytes are
+/// identical on every disk and connection.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Command(pub(crate) Bytes);
 
@@ -31,8 +31,8 @@ impl fmt::Display for Command {
 #[derive(Clone, Debug, Default)]
 pub struct Reply(pub(crate) Option<statemachine::Answer>);
 
-/// openraft asks for serde on everything it is given, though replies never leave the process and
-/// entries have their own encoding.
+/// openraft requires serde on all its types, although replies never leave the process and entries have their own
+/// encoding.
 macro_rules! never_serialized {
     ($name:ident) => {
         impl Serialize for $name {

@@ -5,14 +5,14 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::ids::{Endpoint, LogId, Membership, StoredMembership, Vote, log_id};
 
-/// No term, log index or node id is larger. Leaves room to count on from any of them.
+/// Maximum term, log index or node id. Leaves room to increment without overflow.
 pub(crate) const NUMBER_MAX: u64 = 1 << 62;
 
-/// Refuses numbers that no counter can have reached.
+/// Rejects numbers above [`NUMBER_MAX`].
 fn bounded<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
     let number = u64::deserialize(from)?;
     if number > NUMBER_MAX {
-        return Err(serde::de::Error::custom(format!("{number} is no term, index or node")));
+        return Err(serde::de::Error::custom(format!("{number} is out of range for a term, index or node id")));
     }
     Ok(number)
 }
@@ -74,7 +74,7 @@ impl From<VoteRow> for Vote {
 /// A membership as it is written to disk and wire.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct MembershipRow {
-    /// Sets of voters: one, or two while a change is under way.
+    /// Sets of voters: one, or two during a change.
     pub configs: Vec<Vec<u64>>,
     /// Every member, learners included.
     pub nodes: Vec<(u64, Endpoint)>,

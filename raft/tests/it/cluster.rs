@@ -1,4 +1,4 @@
-//! Three nodes: writes, reads everywhere, leaders that go, members that come and go.
+//! Tests a three-node cluster: writes, reads on every node, leader failures and membership changes.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -32,7 +32,7 @@ async fn writes_are_seen_by_linearizable_reads_on_every_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_points_to_the_leader_and_carries_its_own_loops_proposals() {
+async fn follower_redirects_clients_and_forwards_controller_proposals() {
     let world = World::start(3, config()).await;
     let leader = world.leader().await;
     let follower = &world.followers(&leader)[0];
@@ -77,7 +77,7 @@ async fn a_follower_points_to_the_leader_and_carries_its_own_loops_proposals() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn history_answers_for_every_revision() {
+async fn history_is_readable_at_every_revision() {
     let world = World::start(1, config()).await;
     for n in 0..10 {
         world.propose(register(n)).await;
@@ -129,7 +129,7 @@ async fn many_proposals_share_few_syncs() {
     config.threads = Threads::Inline;
     let world = World::start(1, config).await;
     let node = world.nodes[&1].clone();
-    // Slow enough that proposals gather behind a sync, however few processors there are to make them.
+    // Makes syncs slow enough that proposals queue behind them, even with few processors.
     world.disks[0].log.set_delay(Duration::from_millis(10));
     world.disks[0].log.inject(Fault::Slow, u64::MAX);
     let before = node.log_counters().syncs.load(Ordering::Relaxed);
@@ -177,7 +177,7 @@ async fn leadership_is_handed_over_on_request() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_majority_nothing_is_promised() {
+async fn writes_and_linearizable_reads_fail_without_majority() {
     let mut world = World::start(3, config()).await;
     let leader = world.leader().await;
     for follower in world.followers(&leader) {
@@ -196,9 +196,9 @@ async fn without_a_majority_nothing_is_promised() {
     assert!(!leader.status().quorum.ok);
 }
 
-/// Peers' leases hang on it, whatever the leader's clock says of its own.
+/// Peer leases depend on this confirmation, so it must not rely on the leader's clock.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leadership_is_confirmed_by_a_majority_also_where_reads_go_by_a_lease() {
+async fn leadership_confirmation_needs_majority_even_with_lease_reads() {
     let mut world = World::start(
         3,
         Config {
@@ -265,7 +265,7 @@ async fn a_node_is_added_promoted_and_removed_for_good() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn status_tells_roles_lag_and_quorum() {
+async fn status_reports_roles_lag_and_quorum() {
     let world = World::start(3, config()).await;
     world.propose(register(1)).await;
     let deadline = soon();
@@ -291,7 +291,7 @@ async fn status_tells_roles_lag_and_quorum() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_too_large_or_too_late_is_refused_before_anything_happens() {
+async fn oversized_and_expired_proposals_are_rejected_without_effect() {
     let mut config = config();
     config.proposals.entry_bytes = 300;
     let world = World::start(1, config).await;
@@ -319,7 +319,7 @@ async fn what_is_too_large_or_too_late_is_refused_before_anything_happens() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_that_is_left_alone_says_so() {
+async fn isolated_follower_reports_lost_quorum() {
     let mut world = World::start(3, config()).await;
     let leader = world.leader().await;
     let followers = world.followers(&leader);
@@ -330,7 +330,7 @@ async fn a_follower_that_is_left_alone_says_so() {
         .await
         .unwrap()
         .unwrap();
-    // Both at once, so that nobody is left to vote for.
+    // Stops both at once, so that no other candidate remains.
     let leads = leader.node().0;
     drop((leader, followers));
     world.stop(other).await;

@@ -1,4 +1,4 @@
-//! History below the floor goes from every node's disk, and is refused from the moment on at which the floor has moved.
+//! Tests that history below the floor is pruned from every disk, and is unreadable as soon as the floor moves.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use statemachine::{CheckpointAudit, CompactHistory, Hash, MeshId, NodeId, PeerId
 
 use crate::world::{World, peer, register, request, soon};
 
-/// Signs the chain where it is and lets go of all before; answers the floor.
+/// Checkpoints the chain at its head and compacts all earlier history. Returns the new floor.
 async fn compact(world: &World) -> Revision {
     let view = world
         .leader()
@@ -31,7 +31,7 @@ async fn compact(world: &World) -> Revision {
     let compaction = CompactHistory {
         mesh: MeshId::new("m1").unwrap(),
         to: Revision(recorded),
-        // Older than anything that a retry may ask for.
+        // Older than any idempotency key that a retry may use.
         to_mesh_time_ms: 0,
     };
     world.propose(request(compaction.into())).await;
@@ -41,7 +41,7 @@ async fn compact(world: &World) -> Revision {
     floor
 }
 
-/// The revisions at the ends of a table's keys.
+/// Returns the revision suffixes of a table's keys.
 fn revisions(world: &World, node: u64, table: Table) -> Vec<u64> {
     let keys = world.disks[node as usize - 1].state.keys(table);
     let mut revisions: Vec<u64> = keys
@@ -70,7 +70,7 @@ async fn pruned(world: &World, node: u64, floor: Revision) {
     );
 }
 
-/// What a node answers of its history.
+/// Checks that a node serves history from the floor on, and rejects older reads.
 fn answers(node: &Handle, floor: Revision) {
     let view = node.view();
     let head = view.position().revision;
@@ -105,7 +105,7 @@ fn peer_at(node: &Handle, id: &PeerId, revision: Revision) -> Option<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_below_the_floor_goes_from_every_disk() {
+async fn history_below_floor_is_pruned_on_every_node() {
     let mut world = World::start(3, config()).await;
     // More than one batch.
     for n in 0..150 {
@@ -117,7 +117,7 @@ async fn what_is_below_the_floor_goes_from_every_disk() {
     for node in 1..=3 {
         pruned(&world, node, floor).await;
         answers(&world.nodes[&node], floor);
-        // A peer that changed last below the floor is there all the same, at any revision from the floor on.
+        // A peer last changed below the floor is still readable at any revision from the floor on.
         let node = &world.nodes[&node];
         assert_eq!(peer_at(node, &peer(3), floor), Some(1));
         assert_eq!(peer_at(node, &peer(200), floor), None, "it came later");
@@ -130,7 +130,7 @@ async fn what_is_below_the_floor_goes_from_every_disk() {
         let versions = [floor.0, changed - 1, changed, changed + 1].map(|at| peer_at(node, &peer(3), Revision(at)));
         assert_eq!(versions, [Some(1), Some(1), Some(2), Some(3)]);
     }
-    // Nothing of it comes back with a restart.
+    // Pruned rows do not return after a restart.
     world.stop(2).await;
     world.boot(2).await;
     world.agree().await;
@@ -144,14 +144,14 @@ async fn what_is_below_the_floor_goes_from_every_disk() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pruning_that_was_cut_off_goes_on_after_the_restart() {
+async fn interrupted_pruning_resumes_after_restart() {
     let mut world = World::start(3, config()).await;
     for n in 0..400 {
         world.propose(register(n)).await;
     }
     let away = world.followers(&world.leader().await)[0].node().0;
     let floor = compact(&world).await;
-    // Wherever it was by now, in the middle or before its first row.
+    // Pruning may be half done or not yet started at this point.
     let disks = world.disks[away as usize - 1].clone();
     let handle = world.nodes.remove(&away).unwrap();
     disks.log.power_loss(|_| 0);

@@ -1,4 +1,4 @@
-//! Power cuts, disks that fail, and damage on them.
+//! Tests power loss, disk failures and corruption.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -158,7 +158,7 @@ async fn damaged_state_rows_are_named_by_table() {
         assert_eq!(fatal.kind, FatalKind::Corrupt, "{fatal}");
         assert!(fatal.detail.contains(table.as_str()), "{fatal}");
     }
-    // A row that is gone without a trace is missed by the digest.
+    // The digest detects a missing row.
     let disks = written(20).await;
     let key = disks.state.keys(Table::Records).pop().unwrap();
     assert!(disks.state.lose(Table::Records, &key));
@@ -187,9 +187,9 @@ async fn a_slow_disk_delays_and_does_not_stop() {
     assert!(disks.log.fired(Fault::Slow) > 0);
 }
 
-/// Whoever is in a store when the process ends may take its exit code along.
+/// A thread that still uses a store at process exit can crash the process and change its exit code.
 #[test]
-fn a_start_that_fails_leaves_nobody_in_the_stores_when_its_runtime_is_shut_down() {
+fn failed_start_releases_stores_on_runtime_shutdown() {
     let runtime = || {
         tokio::runtime::Builder::new_multi_thread()
             .enable_all()
@@ -202,7 +202,7 @@ fn a_start_that_fails_leaves_nobody_in_the_stores_when_its_runtime_is_shut_down(
         first.block_on(node.propose(init(), soon())).unwrap();
         drop(node);
         first.shutdown_timeout(Duration::from_secs(10));
-        // The entries are applied anew, which fails in the middle of the start.
+        // The entries are applied again, which fails in the middle of the start.
         assert!(disks.state.power_loss(|_| 0).unlogged > 0);
         disks.state.inject(Fault::WriteError, 1);
 
@@ -213,7 +213,7 @@ fn a_start_that_fails_leaves_nobody_in_the_stores_when_its_runtime_is_shut_down(
         assert_eq!(started.expect_err("a failed write").kind, FatalKind::Disk);
         second.shutdown_timeout(Duration::from_secs(10));
         assert_eq!(disks.state.fired(Fault::WriteError), 1);
-        assert_eq!(log.strong_count(), 0, "somebody still has the log open");
+        assert_eq!(log.strong_count(), 0, "the log is still open");
     }
 }
 
@@ -229,7 +229,7 @@ async fn a_state_whose_log_is_gone_is_not_started() {
     assert!(fatal.detail.contains("log"), "{fatal}");
 }
 
-/// A node with `n` peers and one more that was being written: its entry is in the journal, and was never synced.
+/// Returns the disks of a node with `n` peers, and one more entry that is in the journal but not synced.
 async fn caught_writing(n: usize) -> Disks {
     let (node, disks) = single().await.unwrap();
     node.propose(init(), soon()).await.unwrap();

@@ -1,4 +1,4 @@
-//! Nodes that are not well: who votes, who campaigns, who sends snapshots, and what a checkup and the scrub find.
+//! Tests unhealthy nodes: voting, campaigning, snapshots, checkups and the scrub.
 
 use std::time::Duration;
 
@@ -39,7 +39,7 @@ async fn a_corrupt_node_neither_votes_nor_campaigns() {
     raise(&world, corrupt, AlarmKind::Corrupt).await;
     assert!(world.nodes[&corrupt.0].corrupt().is_some());
     world.stop(leader.0).await;
-    // Many times as long as an election takes.
+    // Waits for many election timeouts.
     for _ in 0..60 {
         tokio::time::sleep(Duration::from_millis(100)).await;
         for handle in world.nodes.values() {
@@ -49,7 +49,7 @@ async fn a_corrupt_node_neither_votes_nor_campaigns() {
     world.boot(leader.0).await;
     assert_ne!(world.leader().await.node(), corrupt);
     world.propose(register(1)).await;
-    // Nor does it take leadership that it is offered.
+    // It is also rejected as the target of a leadership transfer.
     let refused = world
         .leader()
         .await
@@ -60,7 +60,7 @@ async fn a_corrupt_node_neither_votes_nor_campaigns() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_with_an_alarm_leaves_leading_to_others_while_there_are_any() {
+async fn node_with_alarm_leads_only_if_no_fit_node_can() {
     let mut world = World::start(3, config()).await;
     let leader = world.leader().await.node();
     let (off, fit) = (NodeId(leader.0 % 3 + 1), NodeId((leader.0 + 1) % 3 + 1));
@@ -69,7 +69,7 @@ async fn a_node_with_an_alarm_leaves_leading_to_others_while_there_are_any() {
     assert_eq!(world.leader().await.node(), fit);
     world.boot(leader.0).await;
     world.agree().await;
-    // The only fit node is gone: the others wait for it a while, and then do without.
+    // The only fit node stops. The others wait for a while, and then elect one of themselves.
     let fit = world.leader().await.node();
     let others: Vec<NodeId> = [leader, off, fit].into_iter().filter(|node| *node != fit).collect();
     for node in others {
@@ -81,7 +81,7 @@ async fn a_node_with_an_alarm_leaves_leading_to_others_while_there_are_any() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_checkup_tells_clock_disk_and_digest() {
+async fn checkup_reports_clock_disk_and_digest() {
     let world = World::start(3, config()).await;
     let leader = world.leader().await;
     let [odd, even] = <[Handle; 2]>::try_from(world.followers(&leader)).unwrap();
@@ -110,11 +110,11 @@ async fn a_checkup_tells_clock_disk_and_digest() {
     assert_ne!(odd_one.vitals.digest, here.vitals.digest);
     assert_eq!((odd_one.vitals.free_bytes, odd_one.vitals.short), (Some(5), true));
     assert_eq!((even_one.vitals.free_bytes, even_one.vitals.short), (None, false));
-    // One machine, one clock.
+    // All nodes share one clock.
     for asked in [&here, &odd_one, &even_one] {
         assert!(asked.offset_ms.unsigned_abs() <= asked.uncertainty_ms + 2, "{asked:?}");
     }
-    // A revision that nobody has is waited for a moment, and then not known.
+    // A future revision has no digest, after a short wait.
     assert_eq!(ask(&even, Revision(revision.0 + 100)).await.vitals.digest, None);
     leader.checkup(NodeId(9), revision, soon()).await.unwrap_err();
 }
@@ -138,7 +138,7 @@ async fn the_scrub_finds_every_kind_of_row_that_changes_on_a_running_node() {
         let leader = world.leader().await;
         let victim = world.followers(&leader).remove(0);
         let disk = &world.disks[victim.node().0 as usize - 1].state;
-        // While other entries are applied beside it.
+        // Other entries are applied concurrently.
         for n in 2..20 {
             world.propose(register(n)).await;
         }

@@ -1,4 +1,4 @@
-//! Clusters that have to go on writing: over slow links, parted from each other, and with a node that is being rebuilt.
+//! Tests that writes continue over slow links, through partitions, and during a rebuild.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use crate::world::{World, register, soon};
 
-/// The time-outs of a node without any settings.
+/// Returns a configuration with the default timeouts.
 fn defaults() -> Config {
     Config {
         heartbeat_interval: Duration::from_millis(50),
@@ -57,9 +57,9 @@ async fn distant_voters_write_and_read_with_default_settings() {
     assert!(round_trip.unwrap() >= DISTANT * 2, "{round_trip:?}");
 }
 
-/// The test above without its cure. The followers, which hear their leader, know that it cannot serve.
+/// Repeats the test above without its safeguard. The followers get heartbeats, but detect that the leader cannot serve.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_latency_tolerance_distant_voters_have_a_leader_that_cannot_serve_and_say_so() {
+async fn without_latency_tolerance_distant_voters_report_unconfirmed_leader() {
     let network = Network::with_wires();
     let world = World::start_on(network.clone(), 3, defaults()).await;
     let leader = world.leader().await;
@@ -126,8 +126,8 @@ async fn a_change_of_latency_is_followed_both_ways() {
     assert_eq!(leader.status().term, term, "it led all the time");
 }
 
-/// Five voters. The leader reaches one other; that one and two more reach each other; the last is down.
-async fn partly_parted(safeguard: Option<Safeguard>) -> (World, Handle, Vec<u64>) {
+/// Partitions five voters. The leader reaches one follower, which reaches two more. The fifth voter is down.
+async fn partially_partitioned(safeguard: Option<Safeguard>) -> (World, Handle, Vec<u64>) {
     let network = Network::with_wires();
     let mut world = World::start_on(network.clone(), 5, defaults()).await;
     world.propose(register(1)).await;
@@ -145,7 +145,7 @@ async fn partly_parted(safeguard: Option<Safeguard>) -> (World, Handle, Vec<u64>
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_connected_majority_elects_a_leader_although_the_old_one_reaches_part_of_it() {
-    let (world, old, others) = partly_parted(None).await;
+    let (world, old, others) = partially_partitioned(None).await;
     let elected = |status: Status| status.is_leader() && status.quorum.ok;
     until("another leader", || {
         others[..3].iter().any(|node| elected(world.nodes[node].status()))
@@ -159,19 +159,19 @@ async fn a_connected_majority_elects_a_leader_although_the_old_one_reaches_part_
     leader.unwrap().propose(register(2), soon()).await.unwrap();
 }
 
-/// The test above without its cure.
+/// Repeats the test above without its safeguard.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_stepping_down_a_connected_majority_has_no_leader() {
-    let (world, old, others) = partly_parted(Some(Safeguard::StepDown)).await;
+    let (world, old, others) = partially_partitioned(Some(Safeguard::StepDown)).await;
     tokio::time::sleep(Duration::from_secs(6)).await;
     assert!(old.status().is_leader());
     assert!(others[..3].iter().all(|node| !world.nodes[node].status().is_leader()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_without_a_majority_steps_down_and_says_why() {
+async fn leader_without_majority_steps_down_and_reports_reason() {
     let network = Network::with_wires();
-    // A leader without any answer waits for longer before it steps down.
+    // A leader that gets no response at all waits longer before it steps down.
     let config = Config {
         election_timeout_min: Duration::from_millis(100),
         election_timeout_max: Duration::from_millis(200),
@@ -198,7 +198,7 @@ async fn a_leader_without_a_majority_steps_down_and_says_why() {
     until("it to be well again", || leader.status().trouble.is_none()).await;
 }
 
-/// A cluster with one node that has lost its disk and cannot recover yet, and as many others down as the quorum allows.
+/// Starts a cluster with one wiped node that cannot recover yet, and as many others down as the quorum allows.
 async fn with_a_node_that_is_rebuilt(voters: u64) -> (World, Handle, NodeId) {
     let mut world = World::start(voters, config()).await;
     for n in 0..20 {
@@ -209,7 +209,7 @@ async fn with_a_node_that_is_rebuilt(voters: u64) -> (World, Handle, NodeId) {
     let (rebuilt, down) = (others[0], &others[1..=others.len() / 2]);
     world.stop(rebuilt).await;
     world.disks[rebuilt as usize - 1] = Disks::default();
-    // It cannot ask the leader whether it holds everything.
+    // The wiped node cannot request a read index from the leader.
     world.network.cut(&endpoint(leader.node().0).raft);
     world.boot(rebuilt).await;
     until("it to be filled", || {
@@ -234,7 +234,7 @@ async fn leadership_is_not_offered_to_a_node_that_is_being_rebuilt() {
         reasons.contains(&format!("node {rebuilt} has no vote yet")),
         "{reasons}"
     );
-    // It leads on.
+    // The leader is unchanged.
     leader.propose(register(100), soon()).await.unwrap();
     world.network.mend(&endpoint(leader.node().0).raft);
     until("the other to recover", || !world.nodes[&rebuilt.0].status().recovering).await;
@@ -248,7 +248,7 @@ async fn leadership_is_not_offered_to_a_node_that_is_being_rebuilt() {
 async fn leadership_is_not_offered_if_too_few_voters_could_elect_another_leader() {
     let (_world, leader, _) = with_a_node_that_is_rebuilt(5).await;
     let lack = "only 2 of the 5 voters have a vote";
-    // Waits for the vote of a node that was only just started.
+    // Waits until a recently started node can vote.
     let refused = leader.transfer_leadership(None, soon()).await.unwrap_err();
     assert!(refused.to_string().contains(lack), "{refused}");
     let reasons = leader.fit_successor(soon()).await.unwrap_err();
@@ -257,7 +257,7 @@ async fn leadership_is_not_offered_if_too_few_voters_could_elect_another_leader(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_whose_offer_is_not_taken_does_not_stay_in_the_way() {
+async fn failed_leadership_transfer_does_not_block_writes() {
     let mut world = World::start(3, config()).await;
     let leader = world.leader().await;
     testing::take_out(&leader, Safeguard::ReadySuccessor);

@@ -1,4 +1,4 @@
-//! One node goes on alone after the others were lost, at whatever moment that was.
+//! Tests single-node recovery from every intermediate disk state.
 
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ fn recover(disks: &Disks, node: u64) {
     standing.force_single(&*log, &identity(node), recovered).unwrap();
 }
 
-/// Starts a node that was made the only one of its cluster.
+/// Starts a node that was recovered as the only member of its cluster.
 async fn start(disks: &Disks, node: u64) -> Handle {
     let started = testing::start_node(&Network::default(), node, disks.open(), config()).await;
     let handle = started.unwrap();
@@ -45,8 +45,8 @@ fn log_end(disks: &Disks) -> u64 {
     last.map_or(0, |key| u64::from_be_bytes(key.try_into().unwrap()))
 }
 
-/// Takes a node as it was after each write and each sync of a snapshot's installation, recovers it, and the recovery as it
-/// was after each of its own.
+/// Recovers a node from its disks after each write and sync of a snapshot installation. Also checks the disks after
+/// each step of the recovery itself.
 async fn recover_at_every_step(wipe: bool) {
     let mut world = World::start(3, short_log()).await;
     world.propose(register(0)).await;
@@ -97,7 +97,7 @@ async fn recover_at_every_step(wipe: bool) {
             if is_behind {
                 behind += 1;
             }
-            // One start of each kind: all of them would take minutes.
+            // Starts only a few of the nodes, because starting all would take minutes.
             if is_behind && behind <= 2 {
                 let handle = start(&disks, node).await;
                 assert_eq!(handle.view().state().mesh.peer_count(), 150, "step {number}");

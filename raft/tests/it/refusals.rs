@@ -1,4 +1,4 @@
-//! Connections that are refused, each by its code, without anything changing.
+//! Tests that refused connections get the right code and have no effect.
 
 use std::time::Duration;
 
@@ -52,7 +52,7 @@ async fn strangers_are_refused_by_code_and_counted() {
         assert!(!answer.is_empty(), "{code} is said");
         assert_eq!(counted(node, code).await, before + 1, "{uri:?}");
     }
-    // A node's certificate, and no hello that makes sense: closed without a word.
+    // With a node's certificate but an undecodable hello, the connection closes without a response.
     assert!(
         knock(&world.network, Some("spiffe://m1/cluster/c1/node/2"))
             .await
@@ -86,7 +86,7 @@ async fn a_node_with_anothers_certificate_is_refused() {
         .add_learner(NodeId(3), endpoint(3), crate::world::soon())
         .await
         .unwrap();
-    // It receives the log, for it is who it is; it may not ask anything.
+    // It receives the log, because its listener has the right identity. Its own requests are refused.
     let deadline = tokio::time::Instant::now() + Duration::from_secs(2);
     let read = three.read(meshkit_raft::Consistency::Linearizable, deadline).await;
     assert!(read.is_err());
@@ -181,7 +181,7 @@ async fn connections_of_an_untrusted_authority_are_replaced_and_nothing_fails() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_certificate_that_runs_out_ends_its_connections() {
+async fn expired_certificate_closes_its_connections() {
     let mut world = World::start(1, config()).await;
     let two = identity(2).uri_of(NodeId(2));
     let now_s = SystemClock::default().wall_ms() / 1000;
@@ -197,7 +197,7 @@ async fn a_certificate_that_runs_out_ends_its_connections() {
         reads(&follower).await.ok();
     }
     assert!(SystemClock::default().wall_ms() / 1000 > now_s + 3, "refused too early");
-    // Neither is a new connection let in, nor does the leader take what answers there for node 2.
+    // New connections from node 2 are refused, and the leader rejects its certificate when dialling it.
     reads(&follower).await.unwrap_err();
     assert!(!knock(&world.network, Some(&two)).await.is_empty());
     follower.shutdown(Duration::from_secs(10)).await.unwrap();

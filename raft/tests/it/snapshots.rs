@@ -1,4 +1,4 @@
-//! A node that is far behind is brought up by a snapshot; an interrupted one leaves nothing.
+//! Tests that a lagging node catches up by snapshot, and that an interrupted snapshot has no effect.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use statemachine::{NodeId, Revision};
 
 use crate::world::{World, peer, register, soon};
 
-/// Cuts its log after every few entries.
+/// Returns a configuration that purges the log every few entries.
 pub fn short_log() -> Config {
     let mut config = Config {
         snapshot_after_entries: 50,
@@ -32,7 +32,7 @@ pub async fn purged(world: &World) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_node_is_brought_up_by_snapshot_with_all_history() {
+async fn new_node_catches_up_by_snapshot_with_all_history() {
     let mut world = World::start(3, short_log()).await;
     for n in 0..200 {
         world.propose(register(n)).await;
@@ -48,7 +48,7 @@ async fn a_new_node_is_brought_up_by_snapshot_with_all_history() {
     let view = new.read(Consistency::Linearizable, soon()).await.unwrap();
     assert_eq!(view.state().mesh.peer_count(), 200);
     world.agree().await;
-    // It answers for revisions that it never applied itself.
+    // It serves revisions that it never applied itself.
     let units = view.units(Revision(1)..=Revision(201), 1000).unwrap();
     assert_eq!(units.len(), 201);
     assert_eq!(
@@ -56,7 +56,7 @@ async fn a_new_node_is_brought_up_by_snapshot_with_all_history() {
         format!("peer/{}", peer(15))
     );
 
-    // And it is all still there after a restart.
+    // Everything survives a restart.
     world.stop(added).await;
     world.boot(added).await;
     assert_eq!(world.nodes[&added].view().state().mesh.peer_count(), 200);
@@ -65,7 +65,7 @@ async fn a_new_node_is_brought_up_by_snapshot_with_all_history() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_that_was_away_too_long_is_brought_up_by_snapshot() {
+async fn follower_behind_purged_log_catches_up_by_snapshot() {
     let mut world = World::start(3, short_log()).await;
     world.propose(register(0)).await;
     let leader = world.leader().await;
@@ -94,7 +94,7 @@ async fn a_power_cut_in_the_middle_of_an_install_leaves_the_old_state() {
         .add_learner(NodeId(added), testing::endpoint(added), soon())
         .await
         .unwrap();
-    // Rows of the snapshot arrive; the power goes before it is made current, or after.
+    // Snapshot rows arrive, and power is lost before or after the switch.
     let disks = world.disks[added as usize - 1].clone();
     while disks.state.keys(Table::Records).is_empty() {
         tokio::time::sleep(Duration::from_millis(1)).await;
@@ -111,12 +111,12 @@ async fn a_power_cut_in_the_middle_of_an_install_leaves_the_old_state() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wiped_voter_does_not_vote_before_it_is_filled_again() {
+async fn wiped_voter_does_not_vote_until_rebuilt() {
     let mut world = World::start(3, config()).await;
     let leader = world.leader().await;
     let others = world.followers(&leader);
     let (wiped, behind) = (others[0].node().0, others[1].node().0);
-    // One follower misses what the other acknowledges; then that one loses its disks.
+    // One follower misses entries that the other acknowledges. Then the other loses its disks.
     world.stop(behind).await;
     for n in 0..20 {
         world.propose(register(n)).await;
@@ -135,7 +135,7 @@ async fn a_wiped_voter_does_not_vote_before_it_is_filled_again() {
             "node {node} leads without what was acknowledged"
         );
     }
-    // With the one that knows everything, all is well.
+    // The cluster recovers once the node with all entries returns.
     world.boot(old).await;
     world.propose(register(100)).await;
     world.agree().await;
@@ -143,7 +143,7 @@ async fn a_wiped_voter_does_not_vote_before_it_is_filled_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wiped_voter_is_filled_again_under_the_same_leader() {
+async fn wiped_voter_is_rebuilt_under_same_leader() {
     let mut world = World::start(3, config()).await;
     for n in 0..20 {
         world.propose(register(n)).await;
@@ -205,7 +205,7 @@ async fn log_is_kept_for_a_node_that_is_rebuilt_while_more_is_written_than_the_l
         );
     }
     world.agree().await;
-    // It is an ordinary follower again, and the log is cut as before.
+    // It is an ordinary follower again, and the log is purged as before.
     let mut status = leader.watch_status();
     let cut = status.wait_for(|s| s.purged_index.unwrap_or(0) + 100 > s.last_log_index.unwrap_or(0));
     tokio::time::timeout(Duration::from_secs(20), cut)

@@ -44,7 +44,7 @@ async fn boot(folder: &Path) -> Result<Handle, Fatal> {
     testing::start_node(&Network::default(), 1, engines, testing::config()).await
 }
 
-/// A node of its own cluster with a few peers, stopped again.
+/// Returns the directory of a stopped single-node cluster with a few peers.
 async fn written() -> TempDir {
     let folder = tempfile::tempdir().unwrap();
     let handle = boot(folder.path()).await.unwrap();
@@ -74,7 +74,7 @@ fn files(folder: &Path, extension: &str) -> Vec<PathBuf> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restart_finds_everything() {
+async fn state_survives_restart() {
     let folder = written().await;
     let handle = boot(folder.path()).await.unwrap();
     handle.recovered(soon()).await.unwrap();
@@ -135,7 +135,7 @@ async fn a_flipped_byte_in_the_state_is_found_and_named() {
                 assert!(fatal.detail.contains("state"), "{fatal}");
                 found += 1;
             }
-            // Rows that are only read for history are checked when they are.
+            // History rows are checked only when they are read.
             Ok(handle) => handle.shutdown(Duration::from_secs(10)).await.unwrap(),
         }
     }
@@ -167,7 +167,7 @@ fn a_store_in_use_is_refused() {
 }
 
 #[test]
-fn rocksdb_keeps_what_it_promised() {
+fn rocksdb_supports_checkpoints_and_range_deletes() {
     let folder = tempfile::tempdir().unwrap();
     let put = |key: &[u8], value: &'static str| {
         let mut batch = Batch::new();

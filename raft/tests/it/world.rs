@@ -1,4 +1,4 @@
-//! Three nodes in one process, and what is proposed to them.
+//! An in-process cluster, and requests to propose to it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -65,7 +65,7 @@ pub struct World {
 }
 
 impl World {
-    /// `n` voters, one of which leads; the mesh is initialized.
+    /// Starts `n` voters, waits for a leader, and initializes the mesh.
     pub async fn start(n: u64, config: Config) -> Self {
         Self::start_on(Network::default(), n, config).await
     }
@@ -96,7 +96,7 @@ impl World {
         self.nodes.insert(node, handle);
     }
 
-    /// Adds an empty node that is no member yet.
+    /// Starts an empty node that is not a member yet.
     pub async fn boot_new(&mut self) -> u64 {
         self.disks.push(Disks::default());
         let node = self.disks.len() as u64;
@@ -129,7 +129,7 @@ impl World {
             .collect()
     }
 
-    /// Proposes to whoever leads, until it is committed.
+    /// Proposes to the current leader, retrying until the request is committed.
     pub async fn propose(&self, request: Request) -> u64 {
         let deadline = soon();
         loop {
@@ -143,7 +143,7 @@ impl World {
         }
     }
 
-    /// Every node has applied what the leader has, and they agree.
+    /// Checks that every node reaches the leader's state.
     pub async fn agree(&self) {
         let leader = self.leader().await;
         let want = leader.read(Consistency::Linearizable, soon()).await.unwrap();

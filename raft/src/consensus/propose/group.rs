@@ -17,13 +17,13 @@ use crate::types::{Command, TypeConfig};
 
 /// With fewer proposals in flight, none waits for another.
 const BUSY_FROM: usize = 8;
-/// The longest that a proposal waits for the previous group if the nodes are near each other.
+/// Maximum wait for the previous group if the nodes are near each other.
 const LINGER_NEAR: Duration = Duration::from_millis(25);
-/// The longest that it waits if a round is mostly network delay. Several groups are in flight then.
+/// Maximum wait if network delay dominates a round. Several groups are then in flight.
 const LINGER_FAR: Duration = Duration::from_millis(2);
-/// Nodes are far from each other from this round trip on.
+/// Minimum round trip at which nodes count as far apart.
 const FAR_FROM: Duration = Duration::from_millis(10);
-/// The most proposals in one group.
+/// Maximum number of proposals per group.
 const GROUP_MAX: usize = 1024;
 
 pub(super) type Outcome = Result<WriteResponse<TypeConfig>, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>;

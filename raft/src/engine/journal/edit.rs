@@ -1,15 +1,15 @@
-//! Records of the journal of files: each is an edit of the list of files that make up the store.
+//! Parses manifest records. Each is an edit of the store's list of files.
 //!
-//! An edit is a row of fields, each with its number in front, as in RocksDB's `db/version_edit.h`. Only one of them matters
-//! here: files of changes before it are obsolete. They may still be there, and a power cut may have torn them although all
-//! that they held is safe elsewhere.
+//! An edit is a sequence of tagged fields, as in RocksDB's `db/version_edit.h`. Only the number of the first needed
+//! write-ahead file matters here. Earlier files are obsolete. They may still exist and be torn by a power loss, but
+//! their content is safe elsewhere.
 
-/// The first file of changes that is needed.
+/// Tag of the first needed write-ahead file.
 const FIRST_NEEDED: u64 = 10;
-/// Fields before that one whose value is a number.
+/// Tags of the numeric fields that may precede it.
 const NUMBERS: [u64; 4] = [2, 3, 9, 203];
 
-/// Returns the number of the first file of changes that is needed, if an edit that begins so changes it.
+/// Returns the number of the first needed write-ahead file, if this edit prefix sets it.
 pub(super) fn first_needed(mut edit: &[u8]) -> Option<u64> {
     loop {
         let (field, value) = (number(&mut edit)?, number(&mut edit)?);
@@ -22,7 +22,7 @@ pub(super) fn first_needed(mut edit: &[u8]) -> Option<u64> {
     }
 }
 
-/// Takes a number off the beginning: seven bits in each byte, the lowest first, and the eighth set if more follow.
+/// Consumes a varint: seven bits per byte, lowest first, with the top bit set if more follow.
 fn number(bytes: &mut &[u8]) -> Option<u64> {
     let mut number = 0;
     for shift in (0..64).step_by(7) {

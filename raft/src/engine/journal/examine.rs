@@ -1,37 +1,36 @@
-//! Tells a journal's torn end from damage to what was acknowledged.
+//! Distinguishes a journal's torn end from damage to acknowledged records.
 //!
-//! A power cut takes pages of what was written since the last sync, any of them: it leaves a file that is too short, or
-//! zeros where pages were never written. It never changes a byte that was synced, and never leaves other bytes than zeros.
-//! So the end of a journal is torn, and may be cut off, if
+//! A power loss can drop any page written since the last sync. It leaves a short file, or zeros in place of unwritten
+//! pages. It never changes a synced byte, and never leaves garbage other than zeros. So a journal's end is torn, and
+//! may be truncated, if
 //!
-//! 1. the first record that is not whole lacks its end, or has zeros in place of a sector or of a sector's end, and
-//! 2. no intact record behind it has a [`mark`](super::mark) which says that it was durable.
+//! 1. the first incomplete record lacks its end, or has zeros in place of a sector or of a sector's end, and
+//! 2. no later intact record has a [`mark`](super::mark) that shows it to be durable.
 //!
-//! Everything else is damage: a flipped bit, or a hole in front of records that were written after a later sync.
+//! Everything else is corruption: a flipped bit, or a hole before records that were written after a later sync.
 //!
-//! The journal of the store's files has no marks. Its first record was synced before the journal was used, and few records
-//! are written before each later sync: so many may be intact behind its torn place.
+//! The manifest has no marks. Its first record is synced before use, and each later sync covers only a few records. At
+//! most that many may be intact after a tear.
 
 use super::{FIRST, FULL, Fault, Fragment, HEAD, HEADER, Head, edit, fragment, record};
 
-/// The smallest unit that a disk writes whole.
+/// The smallest unit that a disk writes atomically.
 const SECTOR: usize = 512;
-/// Records of a journal of files that may be synced together: an engine writes one for each table that it writes out at one
-/// point, and those of other work that ends at that moment.
+/// Maximum number of manifest records per sync. An atomic flush writes one per table, and concurrent work may add more.
 const GROUP_MAX: usize = 16;
-/// More zeros in a row than a batch has by itself: its values are encoded tightly.
+/// Minimum run of zeros that indicates a hole. Batches have shorter runs, because their values are encoded compactly.
 const ZEROS_MIN: usize = 64;
 
 /// Content of a journal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
-    /// Batches of changes, synced now and then.
+    /// A write-ahead log: batches of changes, synced occasionally.
     Changes,
-    /// Which files make up the store, synced after every few records.
+    /// A manifest: the store's list of files, synced after every few records.
     Files,
 }
 
-/// The place to cut a journal at, so that it ends in a whole record. Files after this one have to be emptied.
+/// The position at which to truncate a journal, so that it ends with an intact record. Later files must be emptied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Cut {
     /// The file, counted from 0 in the order in which they were examined.
@@ -42,7 +41,7 @@ pub struct Cut {
     pub what: &'static str,
 }
 
-/// Damage that no crash leaves.
+/// Corruption that a crash cannot explain.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Damage {
     /// The file, counted as in [`Cut`].
@@ -61,15 +60,15 @@ pub struct Examiner {
     /// Sequence number of the last change before the cut; 0 before the first record.
     last: u64,
     cut: Option<Cut>,
-    /// Number of intact records behind the cut...
+    /// Number of intact records after the cut.
     later: usize,
-    /// ...of which a journal of files may have fewer than this.
+    /// A manifest is corrupt if `later` reaches this limit.
     group: usize,
     first_needed: u64,
 }
 
 impl Examiner {
-    /// Begins with no file.
+    /// Creates an examiner that has read no file.
     pub fn new(kind: Kind) -> Self {
         Self {
             kind,
@@ -82,10 +81,10 @@ impl Examiner {
         }
     }
 
-    /// Takes in the next file.
+    /// Examines the next file.
     ///
     /// # Errors
-    /// Something that was acknowledged is damaged.
+    /// An acknowledged record is damaged.
     pub fn read(&mut self, bytes: &[u8]) -> Result<(), Damage> {
         let file = self.files;
         self.files += 1;
@@ -100,7 +99,7 @@ impl Examiner {
             if was_synced || !(has_hole || fault.short) {
                 return Err(Damage { file, at, what });
             }
-            // Behind the end of a file that is too short there is nothing.
+            // No intact record can follow the end of a short file.
             self.group = if has_hole { GROUP_MAX } else { 1 };
             self.cut = Some(Cut { file, at, what });
             from = fault.at;
@@ -108,17 +107,17 @@ impl Examiner {
         self.find_later(bytes, from)
     }
 
-    /// Number of the first file of changes that the store needs, as a journal of files tells it.
+    /// Returns the number of the first write-ahead file that the manifest lists as needed.
     pub fn first_needed(&self) -> u64 {
         self.first_needed
     }
 
-    /// Returns the place to cut the journal at; `None` if it is whole.
+    /// Returns the position at which to truncate the journal, or `None` if it is intact.
     pub fn finish(self) -> Option<Cut> {
         self.cut
     }
 
-    /// Reads records until one is not whole.
+    /// Reads records up to the first incomplete one.
     fn read_whole(&mut self, bytes: &[u8]) -> Result<(), Fault> {
         let mut at = 0;
         while let Some(record) = record(bytes, at)? {
@@ -131,7 +130,7 @@ impl Examiner {
             let Some(head) = Head::of(&record.head) else {
                 continue;
             };
-            // The file before ended too early, at the end of a record, and none of what it lacks was synced.
+            // The previous file was truncated at a record boundary, and the missing records were not synced.
             let is_gap = self.last > 0 && head.first > self.last + 1;
             if is_gap && head.durable.is_some_and(|durable| durable <= self.last) {
                 return Err(Fault {
@@ -147,7 +146,7 @@ impl Examiner {
         Ok(())
     }
 
-    /// Looks for an intact record behind the cut that was written after what is missing had been synced.
+    /// Fails if an intact record after the cut shows that the missing data had been synced.
     fn find_later(&mut self, bytes: &[u8], from: usize) -> Result<(), Damage> {
         let Some(Cut { file, at, .. }) = self.cut else {
             return Ok(());
@@ -168,7 +167,8 @@ impl Examiner {
                     }
                 }
                 Ok(None) => break,
-                // Lengths cannot be believed here: the next record may begin at any byte, and does at the next block.
+                // Lengths cannot be trusted here. The next record may start at any byte, and at the latest in the next
+                // block.
                 Err(_) => next += 1,
             }
         }
@@ -176,8 +176,8 @@ impl Examiner {
     }
 }
 
-/// The beginning of the record that begins with a fragment, if one does. At the end of a block it may go on in the next: half
-/// of a mark would look like none.
+/// Returns the head of the record that starts with this fragment, if any. The head may continue in the next block, and
+/// a partial mark would look like no mark.
 fn head(bytes: &[u8], fragment: &Fragment<'_>) -> Option<Head> {
     match fragment.kind {
         FULL => Head::of(fragment.payload),
@@ -187,9 +187,9 @@ fn head(bytes: &[u8], fragment: &Fragment<'_>) -> Option<Head> {
     }
 }
 
-/// Returns whether there are zeros in place of a sector, or of a sector's end: a write did not reach the disk.
+/// Returns true if a sector, or its end, is all zeros: a write did not reach the disk.
 fn has_hole(bytes: &[u8], fault: &Fault) -> bool {
-    // A header that was not written says nothing of the length.
+    // An unwritten header has no valid length.
     let end = fault.end.max(fault.at + HEADER).min(bytes.len());
     let mut start = fault.at;
     while start < end {

@@ -1,10 +1,10 @@
-//! Writing of a journal, for simulated disks and tests. A real engine writes its own.
+//! Writes journals for simulated disks and tests. A real engine writes its own.
 
 use super::{BLOCK, FIRST, FULL, HEADER, LAST, MARK_TAG, checksum, mark};
 
 const MIDDLE: u8 = 3;
 
-/// A record of `changes` changes from sequence number `first` on, with its mark and their encoding.
+/// Encodes a record of `changes` changes, starting at sequence number `first`, with its mark and content.
 pub(crate) fn record(first: u64, changes: u32, durable: u64, content: &[u8]) -> Vec<u8> {
     let mut record = first.to_le_bytes().to_vec();
     record.extend(changes.to_le_bytes());
@@ -14,7 +14,7 @@ pub(crate) fn record(first: u64, changes: u32, durable: u64, content: &[u8]) -> 
     record
 }
 
-/// Appends a record to a file, in as many fragments as it takes.
+/// Appends a record to a file, split into fragments as needed.
 pub(crate) fn append(file: &mut Vec<u8>, record: &[u8]) {
     let mut rest = record;
     let mut begun = false;

@@ -1,4 +1,4 @@
-//! Every way in which a power cut tears a journal, and every flipped bit.
+//! Tests torn writes and bit flips in journals.
 
 use super::examine::{Cut, Damage, Examiner, Kind};
 use super::{BLOCK, HEAD, HEADER, frame};
@@ -16,7 +16,7 @@ struct Journal {
 }
 
 impl Journal {
-    /// A batch with a value of so many bytes, none of them 0.
+    /// Appends a batch with a value of `bytes` non-zero bytes.
     fn write(&mut self, bytes: usize) -> &mut Self {
         self.starts.push(self.file.len());
         let content: Vec<u8> = (0..bytes).map(|n| (n % 251) as u8 + 1).collect();
@@ -30,7 +30,7 @@ impl Journal {
         self
     }
 
-    /// Some synced records, the last of which ends in the middle of a page.
+    /// Returns a journal of synced records that ends in the middle of a page.
     fn acknowledged() -> Self {
         let mut journal = Self::default();
         for bytes in [100, 5_000, 40, 9_000, 60] {
@@ -56,19 +56,19 @@ fn cut_at(file: &[u8]) -> Result<Option<usize>, Damage> {
     examine(&[file]).map(|cut| cut.map(|cut| cut.at))
 }
 
-/// The pages that a record is on.
+/// Returns the pages that a record spans.
 fn pages(start: usize, end: usize) -> std::ops::Range<usize> {
     start / PAGE..end.div_ceil(PAGE)
 }
 
-/// A page was never written: zeros from `from` on, before which it was synced.
+/// Simulates an unwritten page by zeroing it, except for the synced bytes before `from`.
 fn lose(file: &mut [u8], page: usize, from: usize) {
     let end = ((page + 1) * PAGE).min(file.len());
     file[(page * PAGE).max(from).min(end)..end].fill(0);
 }
 
 #[test]
-fn whole_journals_are_left_alone() {
+fn intact_journals_are_not_truncated() {
     assert_eq!(cut_at(&[]), Ok(None));
     for bytes in [0, 1, 3 * BLOCK, BLOCK - 7 - 23, BLOCK - 7 - 23 - 3, BLOCK - 7 - 23 - 7] {
         let mut journal = Journal::default();
@@ -102,7 +102,7 @@ fn torn_last_record_is_cut_off_whatever_page_is_missing() {
 #[test]
 fn unsynced_stretch_is_cut_at_its_first_hole_although_later_records_are_intact() {
     let mut journal = Journal::acknowledged();
-    // Marks whose sync was not waited for, and then a batch that was being synced.
+    // Unsynced commit marks, then a batch whose sync was in progress.
     for bytes in [50, 6_000, 50, 7_000, 12_000] {
         journal.write(bytes);
     }
@@ -112,13 +112,13 @@ fn unsynced_stretch_is_cut_at_its_first_hole_although_later_records_are_intact()
         lose(&mut file, page, from);
         let first = (page * PAGE).max(from);
         let hit = journal.starts.iter().rev().find(|start| **start <= first).copied();
-        // A page that begins in the header of a record: the record before it may end there.
+        // If the page starts in a record's header, the previous record may end there.
         assert_eq!(cut_at(&file), Ok(hit), "page {page}");
     }
 }
 
 #[test]
-fn mark_that_is_on_two_blocks_counts_as_any_other() {
+fn mark_spanning_two_blocks_is_recognized() {
     for room in HEADER..=HEADER + HEAD {
         for is_synced in [false, true] {
             let mut journal = Journal::acknowledged();
@@ -150,7 +150,7 @@ fn hole_in_front_of_records_written_after_a_later_sync_is_damage() {
             Err(start),
             "record {damaged}"
         );
-        // Also if the journal goes on in another file.
+        // This also holds if the journal continues in another file.
         let mut later = Journal {
             last: journal.last,
             durable: journal.durable,
@@ -176,7 +176,7 @@ fn every_flipped_bit_is_damage_also_in_the_last_record() {
 }
 
 #[test]
-fn files_behind_the_cut_count_as_torn_unless_they_say_otherwise() {
+fn files_after_cut_are_torn_unless_marks_prove_sync() {
     let mut first = Journal::acknowledged();
     let synced = first.file.len();
     first.write(6_000);
@@ -190,7 +190,7 @@ fn files_behind_the_cut_count_as_torn_unless_they_say_otherwise() {
     let cut = |files: &[&[u8]]| examine(files).map(|cut| cut.map(|cut| (cut.file, cut.at)));
     assert_eq!(cut(&[&first.file, &second.file]), Ok(None));
     assert_eq!(cut(&[&first.file[..synced + 5_000], &second.file]), at(0, synced));
-    // The first file lacks its last record, and ends well.
+    // The first file lacks its last record, and ends at a record boundary.
     assert_eq!(cut(&[&first.file[..synced], &second.file]), at(1, 0));
     second.durable = first.last;
     second.write(50);
@@ -216,7 +216,7 @@ fn records_without_marks_prove_that_all_before_them_was_synced() {
 }
 
 #[test]
-fn journal_of_files_is_cut_only_at_records_that_are_synced_together() {
+fn manifest_is_cut_only_within_last_sync_group() {
     const RECORDS: usize = 40;
     let mut file = Vec::new();
     let mut starts = Vec::new();
@@ -233,7 +233,7 @@ fn journal_of_files_is_cut_only_at_records_that_are_synced_together() {
     for (record, start) in starts.iter().enumerate() {
         let mut torn = file.clone();
         torn[*start..*start + 97].fill(0);
-        // A group of records may be on two pages, of which only the second one was written.
+        // A group of records may span two pages, of which only the second was written.
         let is_in_last_group = record + 16 >= RECORDS;
         let found = examine(&torn).ok();
         assert_eq!(found, is_in_last_group.then_some(Some(*start)), "record {record}");

@@ -1,5 +1,4 @@
-//! What a simulated disk holds, and what happens to it: writes that wait to be safe, crashes that
-//! take them, and faults.
+//! The state of a simulated disk: durable rows, pending writes, crashes and faults.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,24 +14,24 @@ use crate::engine::{Batch, Change, Durability, Table};
 pub(super) type RowKey = (Table, Vec<u8>);
 pub(super) type Rows = BTreeMap<RowKey, Bytes>;
 
-/// A fault that a [`Disk`](super::Disk) can be told to have.
+/// A fault that can be injected into a [`Disk`](super::Disk).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash, PartialOrd, Ord)]
 pub enum Fault {
     /// A write fails with EIO.
     WriteError,
     /// A write fails with ENOSPC.
     NoSpace,
-    /// A sync fails with EIO; what it should have made durable is not.
+    /// A sync fails with EIO and makes nothing durable.
     SyncError,
     /// A read fails with EIO.
     ReadError,
     /// A sync reports success and does nothing: a disk that lies, or a missing fsync.
     LyingSync,
-    /// A synced write takes as long as [`Disk::set_delay`](super::Disk::set_delay) says.
+    /// A synced write takes the time set by [`Disk::set_delay`](super::Disk::set_delay).
     Slow,
 }
 
-/// Writes that a crash took.
+/// Numbers of writes lost in a crash.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Lost {
     /// Logged, but not synced since.
@@ -41,7 +40,7 @@ pub struct Lost {
     pub unlogged: usize,
 }
 
-/// A write that is not safe yet.
+/// A write that is not durable yet.
 #[derive(Clone)]
 struct Pending {
     batch: Batch,
@@ -56,27 +55,27 @@ impl Pending {
     }
 }
 
-/// Numbers steps.
+/// The next step number, shared by all devices.
 static STEPS: AtomicU64 = AtomicU64::new(0);
 
-/// The device itself: what it holds, what of it is safe, and what ails it.
+/// A simulated device with its rows and faults.
 #[derive(Clone, Default)]
 pub(super) struct Device {
-    /// Counts crashes: engines of an earlier life are dead.
+    /// Number of crashes. Engines opened before the last crash fail.
     pub(super) life: u64,
-    /// What a process reads.
+    /// The rows visible to reads.
     pub(super) current: Rows,
-    /// What is safe whatever happens.
+    /// The durable rows.
     pub(super) safe: Rows,
-    /// Not safe yet, in order.
+    /// Writes that are not durable yet, in order.
     pending: Vec<Pending>,
-    /// A logged write that takes its time, and has not returned yet.
+    /// A slow logged write that has not returned yet.
     pub(super) under_way: Option<Batch>,
     /// Logged writes as bytes.
     pub(super) journal: Journal,
-    /// Why no engine opens on it.
+    /// The corruption that makes every engine on this device fail.
     pub(super) corrupt: Option<String>,
-    /// The device after each of its writes and syncs, numbered over all devices; if that is recorded.
+    /// If recording, a copy of the device after each write and sync, numbered across all devices.
     pub(super) steps: Option<Vec<(u64, Device)>>,
     faults: BTreeMap<Fault, u64>,
     fired: BTreeMap<Fault, u64>,
@@ -87,7 +86,7 @@ pub(super) struct Device {
 }
 
 impl Device {
-    /// A device that holds these rows, safely.
+    /// Creates a device with these durable rows.
     pub(super) fn holding(rows: Rows) -> Self {
         Self {
             current: rows.clone(),
@@ -111,12 +110,12 @@ impl Device {
         self.fired.get(&fault).copied().unwrap_or(0)
     }
 
-    /// Writes that are not safe yet.
+    /// Returns the number of writes that are not durable yet.
     pub(super) fn unsynced(&self) -> usize {
         self.pending.len() + usize::from(self.under_way.is_some())
     }
 
-    /// Whether `fault` is to happen now.
+    /// Returns true, and counts it, if `fault` fires now.
     pub(super) fn fires(&mut self, fault: Fault) -> bool {
         match self.faults.get_mut(&fault) {
             Some(left) if *left > 0 => {
@@ -132,7 +131,7 @@ impl Device {
         self.pending.iter().filter(|write| write.is_logged()).count()
     }
 
-    /// Begins a new life with what is safe and the first `keep` logged writes.
+    /// Restarts with the durable rows and the first `keep` logged writes.
     pub(super) fn restart(&mut self, keep: usize) -> Lost {
         let logged = self.pending_logged();
         let unlogged = self.pending.len() - logged;
@@ -150,7 +149,7 @@ impl Device {
         }
     }
 
-    /// Puts the write that has not returned into the journal.
+    /// Appends the write in progress to the journal.
     pub(super) fn journal_under_way(&mut self) {
         if let Some(batch) = self.under_way.take() {
             let end = self.journal.append(&batch);
@@ -159,8 +158,7 @@ impl Device {
         }
     }
 
-    /// Begins a new life with what is safe and the logged writes in front of the journal's cut, after a power cut that has
-    /// torn it.
+    /// Restarts after a torn write, with the durable rows and the logged writes before the journal's cut.
     pub(super) fn restart_torn(&mut self) -> Lost {
         let end = match self.journal.examine() {
             Ok(end) => end,
@@ -174,7 +172,7 @@ impl Device {
         self.restart(keep)
     }
 
-    /// A write-ahead log sync: every logged write so far is safe.
+    /// Syncs the write-ahead log, which makes every logged write durable.
     pub(super) fn sync_log(&mut self) {
         // Unlogged writes are not covered. While there are any, logged writes stay queued behind
         // them so that a later flush replays all in order; `restart` counts them as survivors.
@@ -236,7 +234,7 @@ impl Device {
         Ok(())
     }
 
-    /// An empty device in the place of this one, with its faults.
+    /// Resets the device to empty, keeping its faults.
     pub(super) fn replace(&mut self) {
         *self = Self {
             life: self.life + 1,
@@ -248,7 +246,7 @@ impl Device {
     }
 }
 
-/// What a device answers that does not work.
+/// Returns the error of a failing device.
 pub(super) fn eio() -> io::Error {
     io::Error::from_raw_os_error(5)
 }

@@ -1,28 +1,28 @@
-//! The write-ahead journal of a simulated disk, byte by byte, for power cuts that take pages of it.
+//! A simulated disk's write-ahead journal as bytes, so that a power loss can drop single pages.
 
 use crate::engine::journal::{Examiner, Kind, frame};
 use crate::engine::{Batch, Change};
 
 /// Bytes that the operating system writes at once.
 const PAGE: usize = 4096;
-/// A journal that is longer is begun anew once all of it is synced.
+/// A longer journal is rotated once it is fully synced.
 const LENGTH_MAX: usize = 128 << 10;
 
 /// The newest file of a journal.
 #[derive(Clone, Default)]
 pub(super) struct Journal {
     file: Vec<u8>,
-    /// Bytes that no power cut takes.
+    /// Number of durable bytes.
     synced: usize,
     /// Sequence number of the last change.
     last: u64,
-    /// The last change of which the disk said that it is synced.
+    /// The last change that the disk reported as synced.
     durable: u64,
     refuses_torn: bool,
 }
 
 impl Journal {
-    /// Appends a batch, and returns where it ends.
+    /// Appends a batch, and returns its end offset.
     pub(super) fn append(&mut self, batch: &Batch) -> usize {
         if self.synced == self.file.len() && (self.file.is_empty() || self.file.len() > LENGTH_MAX) {
             // An engine begins each file with a synced record.
@@ -51,17 +51,17 @@ impl Journal {
         self.file.len()
     }
 
-    /// All of it is on the disk.
+    /// Makes the whole journal durable.
     pub(super) fn sync(&mut self) {
         self.synced = self.file.len();
     }
 
-    /// The disk said that all of it is synced, which a lying one says as well.
+    /// Records that the disk reported a successful sync, truthfully or not.
     pub(super) fn reported_synced(&mut self) {
         self.durable = self.last;
     }
 
-    /// The part that a power cut may take.
+    /// Returns the part that a power loss may drop.
     pub(super) fn tail(&mut self) -> Tail<'_> {
         Tail {
             synced: self.synced,
@@ -76,7 +76,7 @@ impl Journal {
     /// Returns the offset at which the whole records end.
     ///
     /// # Errors
-    /// The damage, for people.
+    /// A description of the corruption.
     pub(super) fn examine(&self) -> Result<usize, String> {
         let mut examiner = Examiner::new(Kind::Changes);
         let damaged = |at, what| format!("the journal is damaged at byte {at}: {what}");
@@ -90,7 +90,7 @@ impl Journal {
         }
     }
 
-    /// An engine that opens writes out what the journal has, and begins a new one.
+    /// Starts a new journal, as an engine does after replaying the old one.
     pub(super) fn restart(&mut self) {
         self.file.clear();
         self.synced = 0;
@@ -111,12 +111,12 @@ impl std::fmt::Debug for Tail<'_> {
 }
 
 impl Tail<'_> {
-    /// How many there are.
+    /// Returns the number of unsynced bytes.
     pub fn bytes(&self) -> usize {
         self.file.len() - self.synced
     }
 
-    /// On how many pages they are.
+    /// Returns the number of pages that they span.
     pub fn pages(&self) -> usize {
         match self.bytes() {
             0 => 0,
@@ -124,7 +124,7 @@ impl Tail<'_> {
         }
     }
 
-    /// A page of them, counted from 0, was never written: zeros are in their place.
+    /// Zeroes the unsynced bytes of one page, counted from 0, as if it was never written.
     pub fn lose_page(&mut self, page: usize) {
         let begin = (self.synced / PAGE + page) * PAGE;
         let end = (begin + PAGE).min(self.file.len());
@@ -133,7 +133,7 @@ impl Tail<'_> {
         }
     }
 
-    /// The file ends after the first `keep` of them.
+    /// Truncates the file after the first `keep` unsynced bytes.
     pub fn cut(&mut self, keep: usize) {
         self.file.truncate(self.synced.saturating_add(keep));
     }

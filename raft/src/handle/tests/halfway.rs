@@ -1,4 +1,4 @@
-//! Changes of members that cannot be committed, or that somebody began and nobody ended.
+//! Tests membership changes that cannot be committed or were abandoned.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -48,23 +48,23 @@ fn unrelated() -> cluster::Command {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removal_right_after_a_death_is_refused_and_stops_nothing() {
+async fn removal_right_after_voter_failure_is_rejected_and_writes_continue() {
     let nodes = cluster_of(3).await;
     let first = leader(&nodes).await;
     let others = others(&nodes, &first);
     stop(&others[0]).await;
-    // Its last answer is a moment old, so by that alone it would be thought to live.
+    // The dead node responded a moment ago, so its last contact alone would suggest that it is alive.
     for force in [false, true] {
         let asked = first.remove_node(others[1].node(), "alice".into(), "old".into(), force, soon());
         let reason = at_risk(asked.await);
         assert!(
-            reason.contains(&format!("Node {} does not", others[0].node())),
+            reason.contains(&format!("(no response: {})", others[0].node())),
             "{reason}"
         );
     }
     assert_eq!(first.status().change, None);
     propose(&first, unrelated()).await;
-    // The dead one may go.
+    // The dead node can be removed.
     remove(&first, others[0].node(), "alice").await.unwrap();
     assert_eq!(first.status().quorum.voters, 2);
     for node in [&first, &others[1]] {
@@ -73,13 +73,13 @@ async fn a_removal_right_after_a_death_is_refused_and_stops_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_is_begun_without_a_majority_of_those_who_vote_now() {
+async fn change_is_rejected_without_majority_of_current_voters() {
     let nodes = cluster_of(4).await;
     let first = leader(&nodes).await;
     let others = others(&nodes, &first);
     stop(&others[0]).await;
     stop(&others[1]).await;
-    // Of the three that stay two answer; of the four that vote two are no majority.
+    // Two of the three remaining voters respond, but two of the four current voters are no majority.
     let reason = at_risk(remove(&first, others[0].node(), "alice").await);
     assert!(reason.contains("Nothing can be committed now"), "{reason}");
     assert_eq!(first.status().change, None);
@@ -89,7 +89,7 @@ async fn nothing_is_begun_without_a_majority_of_those_who_vote_now() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_change_that_was_left_halfway_is_shown_and_completed() {
+async fn abandoned_voter_change_is_reported_and_completed() {
     let network = Network::default();
     let disks: Vec<Disks> = (0..3).map(|_| Disks::default()).collect();
     let nodes = cluster_on(&network, &disks).await;
@@ -97,14 +97,14 @@ async fn a_change_that_was_left_halfway_is_shown_and_completed() {
     let others = others(&nodes, &first);
     let (dead, gone) = (others[0].node(), others[1].node());
     stop(&others[0]).await;
-    // As if it had died right after it was asked.
+    // Simulates a node that dies right after the quorum check.
     let change = ChangeMembers::RemoveVoters(BTreeSet::from([gone.0]));
     let asked = first
         .change(change, false, Instant::now() + Duration::from_secs(1))
         .await;
     match asked {
         Err(Error::Unavailable { reason, maybe_applied }) => {
-            assert!(maybe_applied && reason.contains("is begun"), "{reason}");
+            assert!(maybe_applied && reason.contains("has started"), "{reason}");
         }
         other => panic!("{other:?}"),
     }
@@ -123,7 +123,7 @@ async fn a_change_that_was_left_halfway_is_shown_and_completed() {
         assert!(Instant::now() < deadline, "it stays halfway: {:?}", leads.status());
         sleep(Duration::from_millis(50)).await;
     };
-    // Whether it was to be removed only whoever asked knows, and asks again.
+    // Only the caller knows if the node was to be removed, so it repeats the request.
     if let Some(member) = second.status().members.iter().find(|member| member.node == gone) {
         assert!(!member.voter, "{member:?}");
     }
@@ -136,7 +136,7 @@ async fn a_change_that_was_left_halfway_is_shown_and_completed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_leader_died_between_admission_and_membership_joins_by_asking_again() {
+async fn join_retry_succeeds_after_leader_died_between_admission_and_membership() {
     let network = Network::default();
     let disks: Vec<Disks> = (0..3).map(|_| Disks::default()).collect();
     let nodes = cluster_on(&network, &disks).await;
@@ -150,7 +150,7 @@ async fn a_node_whose_leader_died_between_admission_and_membership_joins_by_aski
         reason: String::new(),
     };
     propose(&first, invite).await;
-    // The first of the two steps of the leader that was asked, and no more.
+    // Performs only the first of the leader's two steps.
     let admit = cluster::Command::AdmitNode {
         stamp: Stamp::default(),
         node: NodeId(4),
@@ -186,7 +186,7 @@ async fn a_node_whose_leader_died_between_admission_and_membership_joins_by_aski
         assert!(Instant::now() < deadline, "{:?}", joiner.status());
         sleep(Duration::from_millis(50)).await;
     }
-    // An operator who adds it by hand finds it done.
+    // Adding the node manually is now a no-op.
     let leads = leader(&nodes).await;
     leads.add_learner(NodeId(4), endpoint(4), soon()).await.unwrap();
     leads.add_voter(NodeId(4), soon()).await.unwrap();

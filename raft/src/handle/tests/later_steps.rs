@@ -10,7 +10,8 @@ use super::{cluster_with, leader, remove, soon};
 use crate::testing::{Disks, Network, config};
 use crate::{Config, Status, Threads};
 
-/// Removes node 3, and moves leadership as soon as `is_reached` holds. Returns the error, after checking its cure.
+/// Removes node 3, and moves leadership as soon as `is_reached` holds. Returns the error, after checking that its
+/// remedy works.
 async fn interrupt_removal(is_reached: fn(&Status) -> bool) -> String {
     let disks: [Disks; 3] = Default::default();
     let inline = Config {
@@ -40,7 +41,7 @@ async fn interrupt_removal(is_reached: fn(&Status) -> bool) -> String {
 #[tokio::test(start_paused = true)]
 async fn failure_after_the_joint_configuration_reports_the_change_as_begun() {
     let error = interrupt_removal(|status| status.change.is_some()).await;
-    for part in ["from 1, 2, 3 to 1, 2 is begun", "not the leader", "repeat the request"] {
+    for part in ["from 1, 2, 3 to 1, 2 has started", "not the leader", "repeat the request"] {
         assert!(error.contains(part), "{error}");
     }
 }

@@ -1,4 +1,4 @@
-//! Members' certificates over keys that were replaced.
+//! Tests that certificates with replaced keys are rejected.
 
 use statemachine::cluster::{Command, MemberKey};
 use statemachine::{Hash, NodeId, Stamp};

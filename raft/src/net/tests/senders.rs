@@ -1,4 +1,4 @@
-//! Who may say what: every refusal has its code, its count, and no effect.
+//! Tests sender authorization: every refusal has its code, is counted, and has no effect.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -13,7 +13,7 @@ use crate::types::{LogIdRow, VoteRow};
 
 pub(super) const NODE_2: &str = "spiffe://m1/cluster/c1/node/2";
 
-/// What a node says first.
+/// Builds a hello.
 pub(super) fn hello(mesh: &str, cluster: &str, from: u64, to: u64) -> Message {
     Message::Hello {
         protocol: 1,
@@ -25,7 +25,8 @@ pub(super) fn hello(mesh: &str, cluster: &str, from: u64, to: u64) -> Message {
     }
 }
 
-/// Says one thing to node 1 with this certificate, and reads the answer and then the end.
+/// Sends one message to node 1 with this certificate. Returns the response, and checks that a refusal closes the
+/// connection.
 pub(super) async fn say(network: &Network, uri: Option<&str>, message: Message) -> Option<Message> {
     let target = Target {
         node: None,
@@ -33,7 +34,7 @@ pub(super) async fn say(network: &Network, uri: Option<&str>, message: Message) 
         purpose: Purpose::Raft,
     };
     let (mut stream, _) = network.dialer(uri).dial(&target).await.unwrap();
-    // Who is refused by certificate is not read from: it may be too late to write.
+    // A sender with a bad certificate is refused before any read, so the write may fail.
     if frame::write(&mut stream, &Frame::new(1, message)).await.is_ok() {
         stream.flush().await.ok();
     }
@@ -51,7 +52,7 @@ pub(super) async fn say(network: &Network, uri: Option<&str>, message: Message) 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_hello_is_refused_by_what_is_wrong_with_it() {
+async fn invalid_hello_is_refused_with_matching_code() {
     let world = World::start(1, config()).await;
     let node = &world.nodes[&1];
     let mut other_protocol = hello("m1", "c1", 2, 1);
@@ -96,14 +97,14 @@ async fn a_hello_is_refused_by_what_is_wrong_with_it() {
         }
         assert_eq!(node.refusals().get(expected), before + 1, "{what}");
     }
-    // The very same, with nothing wrong: the cases above are refused for what they differ in.
+    // Control case: a valid hello is accepted, so each case above fails for its own defect.
     let welcome = say(&world.network, Some(NODE_2), hello("m1", "c1", 2, 1)).await;
     assert_eq!(welcome, Some(Message::Welcome { protocol: 1 }));
     world.propose(register(1)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn connections_have_a_bound() {
+async fn connections_over_the_limit_are_refused() {
     let mut config = config();
     config.net.connections = 1;
     let world = World::start(1, config).await;
@@ -116,7 +117,7 @@ async fn connections_have_a_bound() {
     assert_eq!(world.nodes[&1].refusals().get(RefusalCode::TooMany), 1);
 }
 
-/// What only a leader or candidate says, said by node `node`.
+/// Returns the messages that only a leader or candidate sends, in the name of `node`.
 pub(super) fn spoken_for(node: u64, term: u64) -> Vec<(Lane, Message)> {
     let vote = VoteRow {
         term,
@@ -158,7 +159,7 @@ pub(super) fn spoken_for(node: u64, term: u64) -> Vec<(Lane, Message)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_speaks_for_another_node_is_refused() {
+async fn message_in_name_of_another_node_is_refused() {
     let world = World::start(1, config()).await;
     let node = &world.nodes[&1];
     let before = node.status();
@@ -174,7 +175,7 @@ async fn who_speaks_for_another_node_is_refused() {
         }
         assert_eq!(node.refusals().get(RefusalCode::WrongNode), counted + 1, "{what}");
     }
-    // A term that cannot be counted on from there ends the connection, and nothing else.
+    // A term that would overflow closes the connection and has no other effect.
     for (lane, message) in spoken_for(2, u64::MAX) {
         let answer = world.speak(2, 1, lane).ask(message, Vec::new()).await;
         assert!(matches!(answer, Err(NetError::Lost(_))), "{answer:?}");
@@ -185,7 +186,7 @@ async fn who_speaks_for_another_node_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_is_no_member_proposes_and_asks_nothing() {
+async fn non_member_cannot_propose_or_read() {
     let world = World::start(1, config()).await;
     let revision = world.nodes[&1].view().state().mesh.position();
     let line = world.speak(9, 1, Lane::Control);
@@ -199,12 +200,12 @@ async fn who_is_no_member_proposes_and_asks_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removed_node_is_heard_by_nobody_any_more() {
+async fn removed_node_is_refused_on_new_and_open_connections() {
     let world = World::start(3, config()).await;
     let leader = world.leader().await;
     let others = world.besides(&leader);
     let (gone, at) = (others[0], leader.node().0);
-    // One connection from before, one from after.
+    // Uses one connection from before the removal and one from after.
     let open = world.speak(gone, at, Lane::Control);
     open.ask(Message::ReadIndex, Vec::new()).await.unwrap();
     let removed = leader.remove_node(statemachine::NodeId(gone), "alice".into(), "old".into(), false, soon());

@@ -1,5 +1,4 @@
-//! Snapshots that do not arrive as they were sent: the state there was stays, and the next one
-//! that does arrive is taken.
+//! Tests failed snapshot transfers: the receiver keeps its state, and accepts the next intact snapshot.
 
 use std::sync::Arc;
 
@@ -19,7 +18,7 @@ use statemachine::Revision;
 
 const RECEIVER: u64 = 2;
 
-/// Where the receiver listens: the leader does not know it, so that only the test reaches it.
+/// Returns the receiver's address. The leader does not know it, so only the test can connect.
 fn hidden() -> Endpoint {
     Endpoint {
         raft: "hidden:1".into(),
@@ -27,14 +26,14 @@ fn hidden() -> Endpoint {
     }
 }
 
-/// The snapshot of a node that nobody writes to.
+/// The snapshot of an idle node.
 struct Snapshot {
     current: Current,
     chunks: Vec<Bytes>,
 }
 
 impl Snapshot {
-    /// In small chunks, so that there are some to lose.
+    /// Uses small chunks, so that there are enough to drop some.
     async fn of(engine: Arc<dyn Engine>) -> Self {
         let row = engine.get(Table::StateMeta, CURRENT).unwrap().unwrap();
         let current = Current::decode(&row).unwrap();
@@ -70,7 +69,7 @@ impl Snapshot {
         line.ask(Message::SnapshotChunk { number }, vec![chunk]).await
     }
 
-    /// Sends these chunks, all of which are taken.
+    /// Sends these chunks, and checks that all are accepted.
     async fn chunks(&self, line: &Line, numbers: std::ops::Range<u64>) {
         for number in numbers {
             assert_eq!(self.chunk(line, number).await.unwrap(), Message::SnapshotTaken);
@@ -78,7 +77,7 @@ impl Snapshot {
     }
 }
 
-/// A leader, and a node that receives what the test sends in its name.
+/// A leader, and a receiver to which the test sends in the leader's name.
 struct Pair {
     world: World,
     receiver: Handle,
@@ -130,7 +129,7 @@ impl Pair {
         line.ask(Message::SnapshotEnd { chunks, vote }, Vec::new()).await
     }
 
-    /// Sends all of it. Answers how many peers the receiver has then.
+    /// Sends the whole snapshot. Returns the receiver's number of peers afterwards.
     async fn send(&self, snapshot: &Snapshot) -> u64 {
         let line = self.line();
         snapshot.begin(&line).await;
@@ -154,28 +153,28 @@ impl Pair {
     }
 }
 
-/// A way for a transfer to go wrong once it has begun.
+/// A fault in a started transfer.
 #[derive(Clone, Copy, Debug)]
-enum Wrong {
-    /// The connection is lost with half of it sent.
+enum TransferFault {
+    /// The connection is lost halfway.
     Lost,
     /// A chunk is left out.
     Missing,
-    /// A chunk comes twice.
+    /// A chunk is sent twice.
     Twice,
-    /// A chunk has other bytes than were sent.
+    /// A chunk is corrupted.
     Damaged,
-    /// Fewer were sent than the end says.
+    /// The end message counts more chunks than were sent.
     More,
-    /// More were sent than the end says.
+    /// The end message counts fewer chunks than were sent.
     Fewer,
-    /// The first chunk is left out, and nobody counts it.
+    /// The first chunk is left out, and the numbering hides that.
     Uncounted,
-    /// Another begins in its place; it is nothing yet.
+    /// A new, still empty transfer replaces it.
     BegunAnew,
 }
 
-impl Wrong {
+impl TransferFault {
     const ALL: [Self; 8] = [
         Self::Lost,
         Self::Missing,
@@ -232,7 +231,7 @@ impl Wrong {
             }
         };
         assert!(matches!(refused, Err(NetError::Remote(_))), "{self:?}: {refused:?}");
-        // What went wrong is over: there is nothing to add to, or to end.
+        // The failed transfer is discarded, so it can be neither continued nor ended.
         for late in [snapshot.chunk(&line, 0).await, pair.end(&line, all).await] {
             match late {
                 Err(NetError::Remote(why)) => assert!(why.contains("no snapshot has begun"), "{self:?}: {why}"),
@@ -243,13 +242,13 @@ impl Wrong {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_cut_short_leaves_what_there_was_and_a_later_one_is_taken() {
+async fn failed_snapshot_keeps_state_and_next_snapshot_is_installed() {
     let pair = Pair::start().await;
     pair.register(0..10).await;
     let first = pair.snapshot().await;
     assert_eq!(pair.send(&first).await, 10);
     let mut had = 10;
-    for wrong in Wrong::ALL {
+    for wrong in TransferFault::ALL {
         pair.register(had..had + 10).await;
         let snapshot = pair.snapshot().await;
         let before = pair.receiver.view();
@@ -266,12 +265,12 @@ async fn a_snapshot_cut_short_leaves_what_there_was_and_a_later_one_is_taken() {
         had += 10;
         assert_eq!(pair.send(&snapshot).await, had, "after {wrong:?}");
     }
-    // Nor do the rows of any of those stay on the disk: the next transfer removes them.
+    // The next transfer removes the rows of the failed ones.
     let last = pair.snapshot().await;
     last.begin(&pair.line()).await;
     until("rows of lost transfers are removed", || pair.generations() == 1).await;
 
-    // And it holds what the disk holds.
+    // The state after a restart matches.
     pair.receiver.shutdown(super::SOON).await.unwrap();
     let row = pair.disks.state.open().get(Table::StateMeta, CURRENT).unwrap().unwrap();
     assert_eq!(Current::decode(&row).unwrap().revision, last.current.revision);

@@ -1,4 +1,4 @@
-//! Senders that the receiver does not know to be members: some are, and the receiver was away.
+//! Tests senders that the receiver does not know: non-members, and members added while the receiver was down.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::net::NetError;
 use crate::net::message::{Lane, Message};
 use crate::testing::{config, endpoint};
 
-/// `n` voters whose cluster has begun its audit chain.
+/// Starts `n` voters with a non-empty cluster audit chain.
 async fn world_at(feature_level: u32, n: u64) -> World {
     let world = World::start_at(feature_level, n, config()).await;
     let described = cluster::Command::DescribeNode {
@@ -36,7 +36,7 @@ async fn world_at(feature_level: u32, n: u64) -> World {
     world
 }
 
-/// Everything that only leaders and candidates say.
+/// Returns all messages that only leaders and candidates send.
 fn leading(node: u64, term: u64) -> Vec<(Lane, Message)> {
     let current = crate::net::golden::current();
     let begin = (Lane::Snapshot, Message::SnapshotBegin { current });
@@ -64,7 +64,7 @@ async fn a_certified_node_that_was_never_invited_cannot_write_the_log() {
         refused(&world.speak(9, 1, lane), message).await;
         assert_eq!(node.refusals().get(RefusalCode::NotAMember), counted + 1);
     }
-    // Made-up proofs: of the chain before its first entry, of one that is there, and of one that is not.
+    // Forged proofs: for the empty chain, for an existing entry, and for a missing entry.
     for sequence in [0, 1, u64::MAX] {
         let line = world.speak(9, 1, Lane::Control);
         let proof = super::super::vouch::proof(Hash::default(), sequence, NodeId(9), NodeId(1));
@@ -76,7 +76,7 @@ async fn a_certified_node_that_was_never_invited_cannot_write_the_log() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn before_feature_level_3_unknown_nodes_are_heard() {
+async fn unknown_nodes_are_accepted_below_feature_level_3() {
     let world = world_at(2, 1).await;
     let term = world.nodes[&1].status().term;
     let (lane, ask) = leading(9, term).remove(3);
@@ -113,7 +113,7 @@ impl World {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_that_was_away_follows_a_leader_that_it_has_never_heard_of() {
+async fn returning_follower_accepts_leader_added_while_it_was_down() {
     let mut world = world_at(3, 3).await;
     let old = world.leader().await.node().0;
     let away = world.besides(&world.leader().await)[0];
@@ -121,7 +121,7 @@ async fn a_follower_that_was_away_follows_a_leader_that_it_has_never_heard_of() 
     world.add(4).await;
     world.lead(4).await;
     world.stop(old).await;
-    // Of four voters three have to answer: nothing is committed without the one that was away.
+    // The quorum is three of four voters, so nothing commits without the node that was down.
     world.boot(away).await;
     world.propose(register(1)).await;
     let follower = &world.nodes[&away];
@@ -151,10 +151,10 @@ async fn a_follower_comes_back_after_all_others_were_replaced() {
         members == [followers[0], 4, 5]
     })
     .await;
-    // The first entries of the log, which a new node is sent, name a single one of today's members, and not the leader.
+    // A new node first receives old log entries, which name only one current member, and not the leader.
     world.add(6).await;
     assert_eq!(world.nodes[&6].refusals().get(RefusalCode::NotAMember), 0);
-    // The one that was away counts again: of four voters one may stop.
+    // The returned node counts again, so one of the four voters may stop.
     world.stop(5).await;
     world.propose(register(1)).await;
 }

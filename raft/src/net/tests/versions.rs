@@ -1,4 +1,4 @@
-//! Nodes of other releases: the first one, which speaks version 1 alone, and one to come.
+//! Tests compatibility with the first release, which supports only version 1, and with a future one.
 
 use bytes::{BufMut, BytesMut};
 use statemachine::codec::{self, Format};
@@ -48,9 +48,9 @@ async fn exchange(stream: &mut BoxStream, frame: Frame) -> Frame {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn released_todays_and_later_nodes_are_let_in_and_told_what_is_not_known() {
+async fn all_versions_are_accepted_and_unknown_messages_get_an_error() {
     let world = World::start(1, config()).await;
-    // The lowest and the highest version that a node offers, and what comes of it.
+    // The lowest and highest offered version, and the negotiated one.
     for (lowest, highest, agreed) in [(1, 0, 1), (1, 2, 2), (1, 9, 2)] {
         let target = Target {
             node: None,
@@ -72,7 +72,7 @@ async fn released_todays_and_later_nodes_are_let_in_and_told_what_is_not_known()
             Message::Unsupported { message } => assert_eq!((message, agreed), (LATER, 2)),
             other => panic!("{other:?}"),
         }
-        // The connection goes on.
+        // The connection stays open.
         let answer = exchange(&mut stream, Frame::new(42, Message::ReadIndex)).await;
         assert_eq!(answer.id, 42);
         assert!(matches!(answer.message, Message::Failed { .. }), "{answer:?}");
@@ -88,7 +88,7 @@ fn serve(network: &Network, highest: u32) -> tokio::task::JoinHandle<()> {
         let Message::Hello { protocol, .. } = hello.message else {
             panic!("{hello:?}");
         };
-        // All that the first release looks at.
+        // The first release checks only these.
         assert_eq!((protocol, hello.parts.len()), (1, 1));
         let welcome = Frame {
             id: hello.id,

@@ -1,4 +1,4 @@
-//! Votes that must not be given: a leader may count on its lease, and on what was acknowledged.
+//! Tests that votes are denied if they would break a leader's lease or lose acknowledged entries.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::testing::{Disks, config, endpoint};
 use crate::types::{LogIdRow, VoteRow};
 use crate::{Config, Consistency, Handle, Role};
 
-/// A candidate of a term that nobody has seen.
+/// Returns the vote of a candidate in a new term.
 fn candidate(node: u64, term: u64) -> VoteRow {
     VoteRow {
         term,
@@ -19,13 +19,13 @@ fn candidate(node: u64, term: u64) -> VoteRow {
     }
 }
 
-/// A log that is longer than any.
+/// Returns a log id beyond any real log.
 fn long(term: u64) -> Option<LogIdRow> {
     Some(LogIdRow { term, index: 1 << 40 })
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restarted_node_does_not_vote_while_a_leader_may_count_on_it() {
+async fn restarted_node_does_not_vote_until_lease_expires() {
     let lease = Duration::from_secs(3);
     let config = Config {
         election_timeout_max: lease,
@@ -41,7 +41,7 @@ async fn a_restarted_node_does_not_vote_while_a_leader_may_count_on_it() {
     for node in [restarted, other, old] {
         world.stop(node).await;
     }
-    // Alone, so that nobody refreshes any lease: only its own caution keeps it from voting.
+    // The node runs alone, so no leader renews a lease. Only the wait after a restart keeps it from voting.
     for pre in [true, false] {
         let began = Instant::now();
         world.boot(restarted).await;
@@ -62,7 +62,7 @@ async fn a_restarted_node_does_not_vote_while_a_leader_may_count_on_it() {
 
 /// openraft's own lease is longer, since it cannot follow the round trips.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn follower_votes_for_another_only_once_its_leader_cannot_count_on_it() {
+async fn follower_votes_only_after_leader_lease_expires() {
     let mut world = World::start(3, config()).await;
     world.propose(register(1)).await;
     let leader = world.leader().await;
@@ -73,7 +73,7 @@ async fn follower_votes_for_another_only_once_its_leader_cannot_count_on_it() {
     for pre in [true, false].repeat(5) {
         assert!(!line.gets_vote(pre, candidate(other, term + 10), long(term)).await);
     }
-    assert_eq!(leader.status().term, term, "nobody was disturbed");
+    assert_eq!(leader.status().term, term, "the term is unchanged");
     drop(leader);
     world.stop(other).await;
     let last_heard = Instant::now();
@@ -95,19 +95,19 @@ async fn until_granted(line: &super::Line, vote: VoteRow, last: Option<LogIdRow>
     }
 }
 
-/// A leader that reads by its lease relies on every follower that answers it. So no answer may come between the check of the
-/// last message and the vote that follows from it.
+/// A leader that serves lease reads relies on every follower that acknowledges it. So no acknowledgement may come
+/// between the last-contact check and the resulting vote.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_message_of_a_leader_is_answered_while_a_vote_is_decided() {
     let world = World::start(3, config()).await;
     let leader = world.leader().await;
     let heard = world.besides(&leader).into_iter().map(|node| {
         let node = &world.nodes[&node].node;
-        node.campaign.heard.clone()
+        node.campaign.leader_contact.clone()
     });
     let heard: Vec<_> = heard.collect();
     let ballots = futures::future::join_all(heard.iter().map(|heard| heard.ballot())).await;
-    until("nobody answers the leader", || !leader.status().quorum.ok).await;
+    until("the leader loses its quorum", || !leader.status().quorum.ok).await;
     drop(ballots);
     until("they answer again", || leader.status().quorum.ok).await;
 }
@@ -124,7 +124,7 @@ async fn a_node_that_has_not_recovered_neither_votes_nor_campaigns() {
     let (old, term) = (leader.node().0, leader.status().term);
     world.stop(wiped).await;
     world.disks.insert(wiped, Disks::default());
-    // The leader reaches it and fills it; it cannot ask the leader whether that was all.
+    // The leader replicates to the node, but the node cannot request a read index to finish recovery.
     world.network.cut(&endpoint(old).raft);
     world.boot(wiped).await;
     let last = leader.status().last_log_index;
@@ -134,12 +134,12 @@ async fn a_node_that_has_not_recovered_neither_votes_nor_campaigns() {
     world.stop(old).await;
 
     does_nothing(&world, wiped, other, term).await;
-    // It is a matter of its disk, not of its process.
+    // The recovery state is on disk, so it survives a restart.
     world.stop(wiped).await;
     world.boot(wiped).await;
     does_nothing(&world, wiped, other, term).await;
 
-    // What was acknowledged comes back with one that knows it, and with it the vote.
+    // Once the node reaches a leader with the acknowledged entries, it recovers and can vote.
     world.network.mend(&endpoint(old).raft);
     world.boot(old).await;
     world.boot(other).await;
@@ -151,12 +151,11 @@ async fn a_node_that_has_not_recovered_neither_votes_nor_campaigns() {
     let leads = world.leader().await.node().0;
     assert_ne!(leads, wiped, "its log was the shortest");
     world.stop(leads).await;
-    // Of the two that are left, neither can be elected without the other.
+    // Each of the two remaining nodes needs the other's vote.
     world.propose(register(101)).await;
 }
 
-/// Asked over and over for longer than any lease and election lasts, it grants nothing; and of its
-/// own accord it does not campaign.
+/// Checks that a node neither grants a vote nor campaigns, for longer than any lease and election.
 async fn does_nothing(world: &World, wiped: u64, other: u64, term: u64) {
     let node: &Handle = &world.nodes[&wiped];
     until("it has read its vote", || node.status().term > 0).await;
