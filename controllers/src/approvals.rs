@@ -1,4 +1,4 @@
-//! Ends requests for approval that wait in vain.
+//! Ends expired and stale approval requests.
 
 use std::time::Duration;
 
@@ -8,10 +8,10 @@ use tokio::time::Instant;
 
 use crate::controller::{Controller, Node, Pass};
 
-/// From one look at the requests to the next: each costs a few lookups, and the state changes all the time.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// Minimum interval between checks. Each request costs a few lookups, and every commit wakes this loop.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Ends requests that nobody decided in time, and those whose records have changed since.
+/// Ends requests that were not decided in time, or whose records have changed.
 pub(crate) struct Approvals {
     not_before: Instant,
 }
@@ -30,7 +30,7 @@ impl Controller for Approvals {
     }
 
     fn period(&self) -> Duration {
-        LOOK_EVERY
+        CHECK_INTERVAL
     }
 
     async fn pass(&mut self, node: &Node) -> Result<Pass, Error> {
@@ -38,7 +38,7 @@ impl Controller for Approvals {
         if !wait.is_zero() {
             return Ok(Pass::Again(wait));
         }
-        self.not_before = Instant::now() + LOOK_EVERY;
+        self.not_before = Instant::now() + CHECK_INTERVAL;
         let view = node.handle.view();
         let mesh = &view.state().mesh;
         if mesh.approvals_pending() == 0 || mesh.approvals_over(node.handle.mesh_time_ms()?).next().is_none() {
@@ -50,6 +50,6 @@ impl Controller for Approvals {
             command: EndStaged {}.into(),
         };
         node.handle.propose(request, node.deadline()).await?;
-        Ok(Pass::Again(LOOK_EVERY))
+        Ok(Pass::Again(CHECK_INTERVAL))
     }
 }

@@ -7,7 +7,7 @@ use statemachine::{Conditions, InitMesh, Request};
 
 use crate::controller::{Controller, Node, Pass};
 
-/// Proposes `InitMesh` until the mesh is there. Only the node that was initialized has it to propose.
+/// Proposes `InitMesh` until the mesh exists. Runs only on the node that was initialized.
 pub(crate) struct Bootstrap {
     pub init: InitMesh,
 }
@@ -30,7 +30,7 @@ impl Controller for Bootstrap {
             conditions: Conditions::default(),
             command: self.init.clone().into(),
         };
-        // A mesh that another leader began first refuses this one, which is as good.
+        // If another leader initialized the mesh first, this command is rejected, which is harmless.
         node.handle.propose(request, node.deadline()).await?;
         tracing::info!(mesh = %self.init.mesh, "the mesh is initialized");
         Ok(Pass::Idle)

@@ -1,4 +1,4 @@
-//! Signs the audit chain, now and then.
+//! Signs the audit chain periodically.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,15 +11,15 @@ use crate::{
     ports::{Signed, Signer},
 };
 
-/// How long nothing is signed after a signature was refused: signing again at once would only add to the load.
+/// Backoff after a rejected checkpoint. An immediate retry would only add load.
 const AFTER_REJECTION: Duration = Duration::from_secs(5);
 
-/// When the audit chain is signed.
+/// The schedule for signing the audit chain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Schedule {
-    /// After this many records.
+    /// Signs after this many records.
     pub every_records: u64,
-    /// After this time, where there is any record that no checkpoint covers.
+    /// Signs after this time, if any record is not covered by a checkpoint.
     pub every: Duration,
 }
 
@@ -64,7 +64,7 @@ impl Controller for Checkpoint {
             return Ok(Pass::Idle);
         };
         let head = mesh.position().revision;
-        // Counted from the revision that recorded the last one: a checkpoint alone calls for no other.
+        // Counts from the revision that recorded the last checkpoint, so that a checkpoint does not trigger another.
         let recorded = mesh.last_checkpoint().map_or(0, |last| last.meta.created.revision.0);
         let uncovered = head.0.saturating_sub(recorded);
         let due =
@@ -95,7 +95,7 @@ impl Controller for Checkpoint {
         let committed = node.handle.propose(request, node.deadline()).await?;
         self.last = Instant::now();
         if let Some(Outcome::Rejected(rejection)) = committed.unit().map(|recorded| &recorded.unit.outcome) {
-            tracing::warn!(reason = %rejection.detail(), "a signature came too late; the next one is tried later");
+            tracing::warn!(reason = %rejection.detail(), "audit checkpoint rejected; retrying later");
             self.not_before = Instant::now() + AFTER_REJECTION;
         }
         Ok(Pass::Idle)

@@ -1,5 +1,5 @@
-//! The leader looks after its cluster: every few seconds it asks all members for clock, digest and disk, raises the
-//! alarms that follow and takes them down again, and leaves leading to another node where it should not lead itself.
+//! Cluster health checks on the leader. Every few seconds it collects each member's clock, digest and disk space, and
+//! raises or clears alarms. It transfers leadership if it is unfit to lead.
 
 mod verdict;
 
@@ -8,60 +8,60 @@ use std::{sync::Arc, time::Duration};
 use api_input::duration::spell_ms;
 use futures::future::join_all;
 use parking_lot::Mutex;
-use raft::{Checkup as Asked, Error, unfit_to_lead};
+use raft::{Checkup as CheckupResult, Error, unfit_to_lead};
 use statemachine::{
     Hash, NodeId, Stamp,
     cluster::{AlarmKind, Command},
 };
 use tokio::time::Instant;
 
-use self::verdict::{Answer, Digests, Offset};
+use self::verdict::{MemberReport, Digests, Offset};
 use crate::controller::{Controller, Node, Pass};
 
-/// How long a member may take to answer.
+/// Timeout of a member's checkup.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
-/// How long handing leadership over may take.
+/// Timeout of a leadership transfer.
 const HAND_OVER_WITHIN: Duration = Duration::from_secs(2);
-/// How long to wait before leadership is offered again to a node that did not take it.
+/// Retry interval after a failed leadership transfer.
 const OFFER_AGAIN_AFTER: Duration = Duration::from_millis(500);
 
-/// What the leader saw of a member at the last checkup.
+/// A member's measurements from the leader's last checkup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Seen {
     /// The member.
     pub node: NodeId,
-    /// How far its clock is ahead of the median of the voters' clocks, in ms.
+    /// Its clock offset from the median of the voters' clocks, in ms. Positive if it is ahead.
     pub offset_ms: i64,
-    /// By how much that may be wrong.
+    /// Maximum error of the offset.
     pub uncertainty_ms: u64,
-    /// What is left on its disk, where it was measured.
+    /// Its free disk space, if measured.
     pub free_bytes: Option<u64>,
 }
 
-/// What the leader saw at the last checkup; nothing while this node does not lead.
+/// The measurements of the last checkup. Empty while this node is not the leader.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Sight(pub Arc<Mutex<Vec<Seen>>>);
+pub(crate) struct LastCheckup(pub Arc<Mutex<Vec<Seen>>>);
 
 /// Examines the cluster while this node leads it.
 pub(crate) struct Checkup {
     interval: Duration,
     next: Instant,
-    sight: Sight,
-    /// Why this node leads although it should not, as it was logged last.
+    last_checkup: LastCheckup,
+    /// The last logged reason why this node still leads although it is unfit.
     kept: Option<String>,
 }
 
 impl Checkup {
-    pub fn new(interval: Duration, sight: Sight) -> Self {
+    pub fn new(interval: Duration, last_checkup: LastCheckup) -> Self {
         Self {
             interval,
             next: Instant::now(),
-            sight,
+            last_checkup,
             kept: None,
         }
     }
 
-    /// Asks everybody, and acts on what they say.
+    /// Collects all members' vitals, and updates the alarms.
     async fn examine(&self, node: &Node) -> Result<(), Error> {
         let status = node.handle.status();
         let revision = node.handle.view().position().revision;
@@ -70,13 +70,13 @@ impl Checkup {
             let asked = node.handle.checkup(member.node, revision, deadline).await.ok()?;
             Some((member.node, member.voter, asked))
         });
-        let answered: Vec<(NodeId, bool, Asked)> = join_all(asked).await.into_iter().flatten().collect();
-        // Whose state is known to be wrong has no say in what is right.
+        let answered: Vec<(NodeId, bool, CheckupResult)> = join_all(asked).await.into_iter().flatten().collect();
+        // Digests of nodes known to be corrupt do not count towards the majority.
         let view = node.handle.view();
         let sound = |node| !view.state().cluster.has_alarm(node, AlarmKind::Corrupt);
-        let answers: Vec<Answer> = answered
+        let answers: Vec<MemberReport> = answered
             .iter()
-            .map(|(node, voter, asked)| Answer {
+            .map(|(node, voter, asked)| MemberReport {
                 node: *node,
                 voter: *voter,
                 digest: asked.vitals.digest.filter(|_| sound(*node)),
@@ -85,7 +85,7 @@ impl Checkup {
             })
             .collect();
         let clocks = verdict::clocks(&answers);
-        *self.sight.0.lock() = answered
+        *self.last_checkup.0.lock() = answered
             .iter()
             .zip(&clocks)
             .map(|((node, _, asked), clock)| Seen {
@@ -160,7 +160,7 @@ impl Checkup {
 
 impl Drop for Checkup {
     fn drop(&mut self) {
-        self.sight.0.lock().clear();
+        self.last_checkup.0.lock().clear();
     }
 }
 
@@ -185,7 +185,7 @@ impl Controller for Checkup {
         } else {
             Ok(())
         };
-        // Also where the examination did not get through: a leader that cannot commit has all the more reason.
+        // Runs even if the examination failed: a leader that cannot commit has even more reason to hand over.
         let stays = hand_over(node, &mut self.kept).await;
         examined?;
         let wait = self.next.saturating_duration_since(Instant::now());
@@ -193,8 +193,8 @@ impl Controller for Checkup {
     }
 }
 
-/// Hands leadership to a node that is fit for it, if this one is not. Returns whether this node may go on. `kept`: why no
-/// other could take over the last time.
+/// Transfers leadership if this node is unfit to lead. Returns true if it may remain leader. `kept` holds the last
+/// reason why no other node could take over.
 async fn hand_over(node: &Node, kept: &mut Option<String>) -> bool {
     let own = node.handle.node();
     let view = node.handle.view();
@@ -213,13 +213,14 @@ async fn hand_over(node: &Node, kept: &mut Option<String>) -> bool {
     let deadline = Instant::now() + HAND_OVER_WITHIN;
     let fit = match node.handle.fit_successor(deadline).await {
         Ok(fit) => Some(fit),
-        // If no other node can lead, this one goes on unless it is corrupt: reads, purging and recovery need a leader.
+        // If no other node can lead, this one remains leader unless it is corrupt: reads, purging and recovery need a
+        // leader.
         Err(reasons) if alarm != AlarmKind::Corrupt => {
             if kept.as_ref() != Some(&reasons) {
                 tracing::warn!(
                     alarm = alarm.word(),
                     reasons,
-                    "this node should not lead, and goes on because no other can"
+                    "unfit to lead, but no other node can take over"
                 );
                 *kept = Some(reasons);
             }
@@ -227,19 +228,19 @@ async fn hand_over(node: &Node, kept: &mut Option<String>) -> bool {
         }
         Err(_) => None,
     };
-    tracing::warn!(alarm = alarm.word(), to = ?fit, "this node should not lead, and hands leadership over");
+    tracing::warn!(alarm = alarm.word(), to = ?fit, "unfit to lead: transferring leadership");
     if let Err(error) = node.handle.transfer_leadership(fit, deadline).await {
-        tracing::warn!(%error, "leadership was not handed over");
+        tracing::warn!(%error, "leadership transfer failed");
     }
     false
 }
 
-/// Raises an alarm, unless it is up.
+/// Raises an alarm, unless it is already raised.
 pub(crate) async fn raise(node: &Node, about: NodeId, kind: AlarmKind, detail: String) -> Result<(), Error> {
     if node.handle.view().state().cluster.has_alarm(about, kind) {
         return Ok(());
     }
-    tracing::warn!(node = %about, alarm = kind.word(), detail, "an alarm is raised");
+    tracing::warn!(node = %about, alarm = kind.word(), detail, "alarm raised");
     let command = Command::RaiseAlarm {
         stamp: Stamp::default(),
         node: about,
@@ -252,12 +253,12 @@ pub(crate) async fn raise(node: &Node, about: NodeId, kind: AlarmKind, detail: S
         .map(drop)
 }
 
-/// Takes an alarm down, if it is up.
+/// Clears an alarm, if it is raised.
 pub(crate) async fn clear(node: &Node, about: NodeId, kind: AlarmKind, reason: String) -> Result<(), Error> {
     if !node.handle.view().state().cluster.has_alarm(about, kind) {
         return Ok(());
     }
-    tracing::info!(node = %about, alarm = kind.word(), reason, "an alarm is taken down");
+    tracing::info!(node = %about, alarm = kind.word(), reason, "alarm cleared");
     let command = Command::ClearAlarm {
         stamp: Stamp::default(),
         node: about,
@@ -271,7 +272,7 @@ pub(crate) async fn clear(node: &Node, about: NodeId, kind: AlarmKind, reason: S
         .map(drop)
 }
 
-/// Enough of a digest to tell two apart.
+/// Shortens a digest for messages.
 fn short(digest: Hash) -> String {
     digest.to_string().chars().take(16).collect()
 }

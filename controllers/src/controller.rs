@@ -1,4 +1,5 @@
-//! What a loop is, and what every loop is given: the driver runs them, they know nothing of it.
+//! The controller interface and the context that each controller gets. Controllers do not depend on the driver that
+//! runs them.
 
 use std::{future::Future, sync::Arc, time::Duration};
 
@@ -7,24 +8,24 @@ use raft::{Error, Handle, Threads, env::Clock};
 use statemachine::{Command, Conditions, Origin, Request};
 use tokio::{sync::Notify, time::Instant};
 
-/// How long one proposal of a loop may take.
+/// Timeout of a controller's proposal.
 pub(crate) const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What a pass came to.
+/// The result of a pass.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Pass {
-    /// Nothing to do until the state changes or the period is over.
+    /// Nothing to do until the state changes or the period ends.
     Idle,
-    /// Something is to be looked at again after this time, whatever happens.
+    /// Run again after this time at the latest.
     Again(Duration),
 }
 
-/// One loop.
+/// A control loop.
 pub(crate) trait Controller: Send + 'static {
-    /// Its name in logs, metrics and the audit trail.
+    /// Returns the name used in logs, metrics and the audit trail.
     fn name(&self) -> &'static str;
 
-    /// How long it sleeps at the most while nothing changes.
+    /// Returns the maximum time between passes.
     fn period(&self) -> Duration;
 
     /// Returns a signal that wakes the loop for an event that changes no replicated state.
@@ -37,11 +38,11 @@ pub(crate) trait Controller: Send + 'static {
         false
     }
 
-    /// Looks at the state and does what is to be done. Safe to repeat, and to drop at any await.
+    /// Reads the state and proposes the next steps. Must be idempotent and cancel-safe.
     fn pass(&mut self, node: &Node) -> impl Future<Output = Result<Pass, Error>> + Send;
 }
 
-/// What every loop has.
+/// The context shared by all controllers.
 #[derive(Clone)]
 pub(crate) struct Node {
     pub handle: Handle,
@@ -49,20 +50,20 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    /// The origin of a command that a loop proposes.
+    /// Returns the origin for a controller's command.
     pub fn origin(&self, name: &str) -> Origin {
         Origin::system(name, self.handle.node(), self.clock.wall_ms())
     }
 
-    /// When a proposal made now has to be answered.
+    /// Returns the deadline for a proposal made now.
     pub fn deadline(&self) -> Instant {
         Instant::now() + PROPOSAL_TIMEOUT
     }
 
-    /// Works something out that takes more than a moment, where that holds nobody up.
+    /// Runs an expensive computation off the async worker threads.
     ///
     /// # Errors
-    /// The work did not come to an end.
+    /// The work panicked or was cancelled.
     pub async fn compute<T: Send + 'static>(
         &self,
         threads: Threads,
@@ -77,11 +78,11 @@ impl Node {
         }
     }
 
-    /// Proposes commands that do not depend on each other, and answers how many of them changed anything. Those that apply
-    /// refuses are as good as done: another was faster, or the next look at the state will say otherwise.
+    /// Proposes independent commands concurrently, and returns how many changed the state. Rejections are not errors:
+    /// another command won a race, or the next pass will plan again.
     ///
     /// # Errors
-    /// The first failure, when all have been answered.
+    /// The first error, returned after all proposals have finished.
     pub async fn propose_all(&self, name: &str, commands: Vec<Command>) -> Result<usize, Error> {
         let deadline = self.deadline();
         let proposals = commands.into_iter().map(|command| {
@@ -101,7 +102,7 @@ impl Node {
     }
 }
 
-/// Keeps a loop that has much to work out from working all the time: the state may change as often as it likes.
+/// Limits an expensive controller to 25 % of the time, however often the state changes.
 pub(crate) struct Pace {
     not_before: Instant,
 }
@@ -113,18 +114,18 @@ impl Pace {
         }
     }
 
-    /// How long to wait; none where there is no need to.
+    /// Returns the remaining pause, if any.
     pub fn wait(&self) -> Option<Duration> {
         let wait = self.not_before.saturating_duration_since(Instant::now());
         (!wait.is_zero()).then_some(wait)
     }
 
-    /// A look at the state took so long: a quarter of the time at the most is spent so.
+    /// Records the duration of a pass, and pauses for three times as long.
     pub fn took(&mut self, took: Duration) {
         self.pause(took.saturating_mul(3));
     }
 
-    /// Waits for so long at least.
+    /// Pauses for at least this long.
     pub fn pause(&mut self, pause: Duration) {
         self.not_before = self.not_before.max(Instant::now() + pause);
     }

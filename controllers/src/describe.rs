@@ -1,4 +1,4 @@
-//! Each node keeps what the cluster knows of it up to date.
+//! Keeps each node's facts in the cluster state up to date.
 
 use std::time::Duration;
 

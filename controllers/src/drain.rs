@@ -1,4 +1,4 @@
-//! Carries drains out, step by step.
+//! Advances drain operations.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -12,25 +12,25 @@ use tokio::time::Instant;
 
 use crate::controller::{Controller, Node, Pace, Pass};
 
-/// The most operations that are advanced in one pass.
+/// Maximum number of operations advanced per pass.
 const ADVANCED_PER_PASS_MAX: usize = 64;
-/// How long a drain's record stays as it is before it is said anew what the drain waits for: each time is a revision.
+/// Minimum interval between updates of a drain's waiting reason. Each update takes a revision.
 const NOTED_AFTER: Duration = Duration::from_secs(5);
-/// How long nothing is proposed after a pass of which nothing came.
-const AFTER_NOTHING: Duration = Duration::from_millis(500);
+/// Backoff after a pass that changed nothing.
+const IDLE_BACKOFF: Duration = Duration::from_millis(500);
 
-/// Finishes the active step of every running drain whose peer holds nothing any more, says what the others wait for, begins the
-/// next drains of operations on several peers, and ends what has not ended by its deadline.
+/// Finishes the active step of each running drain whose peer holds nothing, and records what the others wait for. Also
+/// starts the next drains of mass drains, and expires operations at their deadline.
 pub(crate) struct Drain {
     settle: Duration,
     pace: Pace,
-    /// How each operation was seen. Forgotten with leadership, which only makes the new leader wait again.
-    seen: BTreeMap<OperationId, Seen>,
+    /// The last observation of each operation. Lost on a leader change, which only makes the new leader wait again.
+    seen: BTreeMap<OperationId, Observation>,
 }
 
-/// How an operation was seen, and when it was first seen so.
+/// An operation's observed state, and the time at which it was first observed.
 #[derive(Clone, Copy)]
-struct Seen {
+struct Observation {
     version: u64,
     is_ready: bool,
     at: Instant,
@@ -45,9 +45,9 @@ impl Drain {
         }
     }
 
-    /// Since when the operation is as it is.
+    /// Returns the time since which the operation has been unchanged.
     fn since(&mut self, operation: &Operation, is_ready: bool, now: Instant) -> &mut Instant {
-        let first = Seen {
+        let first = Observation {
             version: operation.meta.version,
             is_ready,
             at: now,
@@ -92,7 +92,7 @@ impl Controller for Drain {
                 match &operation.kind {
                     OperationKind::DrainPeer(peer) => self.one(mesh, operation, peer, &mut due),
                     OperationKind::DrainPeers(selection) => several(mesh, operation, selection, &mut due),
-                    // That is another controller's.
+                    // Other controllers handle these.
                     OperationKind::ShapeNamespace(_) | OperationKind::Failover { .. } => {}
                 }
             }
@@ -101,19 +101,19 @@ impl Controller for Drain {
             mesh.operation(id)
                 .is_some_and(|operation| operation.active_step().is_some())
         });
-        // A step that was finished or cancelled meanwhile is refused by apply, which is as good. A refusal is a revision too, and
-        // wakes this loop: what is refused again and again must not keep everybody busy.
+        // Apply rejects a step that was finished or cancelled meanwhile, which is harmless. But a rejection takes a
+        // revision and wakes this loop, so back off to avoid a busy loop.
         if !due.steps.is_empty() && node.propose_all("drain", due.steps).await? == 0 {
-            self.pace.pause(AFTER_NOTHING);
-            return Ok(Pass::Again(AFTER_NOTHING));
+            self.pace.pause(IDLE_BACKOFF);
+            return Ok(Pass::Again(IDLE_BACKOFF));
         }
         Ok(due.soonest.map_or(Pass::Idle, Pass::Again))
     }
 }
 
 impl Drain {
-    /// The next step of one peer's drain. Forced, it waits neither for shards nor for anybody to take notice. Who holds shards or
-    /// copies of them, or is about to, is waited for, as apply does.
+    /// Plans the next step of one peer's drain. Like apply, it waits while the peer holds or is about to receive shards
+    /// or copies. A forced drain waits neither for shards nor for the settle time.
     fn one(&mut self, mesh: &MeshState, operation: &Operation, peer: &PeerId, due: &mut Due) {
         let Some(step) = operation.active_step().and_then(|step| u32::try_from(step).ok()) else {
             return;
@@ -142,7 +142,7 @@ impl Drain {
     }
 }
 
-/// The next step of an operation that drains several: the planner says whether there is one.
+/// Plans the next step of a mass drain, if the planner finds one.
 fn several(mesh: &MeshState, operation: &Operation, selection: &Selection, due: &mut Due) {
     if drain_peers::round(mesh, operation, selection).is_idle(operation, selection) {
         return;
@@ -154,7 +154,7 @@ fn several(mesh: &MeshState, operation: &Operation, selection: &Selection, due: 
     due.add(Duration::ZERO, step.into());
 }
 
-/// What is to be done in a pass, and when the next has to be.
+/// The commands of a pass, and the time until the next one is due.
 struct Due {
     now: Instant,
     mesh_ms: u64,
@@ -163,7 +163,7 @@ struct Due {
 }
 
 impl Due {
-    /// Whether the operation's deadline has passed: then that is its next step.
+    /// Schedules the operation's expiry. Returns true if its deadline has passed.
     fn expires(&mut self, operation: &Operation) -> bool {
         let Some(deadline) = operation.terms.deadline else {
             return false;
@@ -203,7 +203,7 @@ mod tests {
 
     const SETTLE: Duration = Duration::from_millis(100);
 
-    /// What the loop would propose in a pass at `now`.
+    /// Returns the commands that a pass at `now` would propose.
     fn steps(drain: &mut Drain, world: &World, now: Instant) -> Vec<Command> {
         let mut due = Due {
             now,
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_holds_copies_is_not_proposed_until_it_holds_none() {
+    fn drain_step_waits_until_peer_holds_no_copies() {
         let mut world = World::of(3);
         world.create(0, 12, 1);
         work_off(&mut world);
@@ -254,7 +254,7 @@ mod tests {
         assert!(!copies.is_empty());
         let mut drain = Drain::new(SETTLE);
         let began = Instant::now();
-        // A minute of passes, as often as changes could wake the loop.
+        // Runs a minute of passes, as often as changes could wake the loop.
         for pass_ms in (0..60_000).step_by(20) {
             let now = began + Duration::from_millis(pass_ms);
             assert_eq!(pass(&mut drain, &mut world, now), 0, "after {pass_ms} ms");
@@ -268,12 +268,12 @@ mod tests {
         assert!(world.run(PlaceCopies { copies }.into()));
         assert_eq!(world.mesh().seats(&peer(1)), 0);
         let now = began + Duration::from_secs(60);
-        assert_eq!(pass(&mut drain, &mut world, now), 0, "it is seen to settle first");
+        assert_eq!(pass(&mut drain, &mut world, now), 0, "the settle time must pass first");
         assert_eq!(pass(&mut drain, &mut world, now + SETTLE), 1);
     }
 
     #[test]
-    fn what_a_drain_waits_for_is_said_when_it_changes_and_not_too_often() {
+    fn drain_waiting_reason_is_updated_on_change_with_rate_limit() {
         let mut world = World::of(3);
         world.create(0, 12, 0);
         work_off(&mut world);

@@ -1,4 +1,4 @@
-//! Starts the loops, stops them when the node may no longer run them, and shows how they are.
+//! Starts and stops the controllers as the node's role changes, and reports their status.
 
 use std::{pin::pin, sync::Arc, task::Poll, time::Duration};
 
@@ -13,7 +13,7 @@ use crate::{
     approvals::Approvals,
     bootstrap::Bootstrap,
     checkpoint::{Checkpoint, Schedule},
-    checkup::{Checkup, Seen, Sight},
+    checkup::{Checkup, Seen, LastCheckup},
     controller::{Controller, Node, PROPOSAL_TIMEOUT, Pass},
     describe::Describe,
     drain::Drain,
@@ -30,30 +30,30 @@ use crate::{
     standing::Standing,
 };
 
-/// The shortest time between two passes of a loop.
+/// Minimum time between two passes of a loop.
 const PASS_GAP: Duration = Duration::from_millis(2);
 /// The gap grows to this while the state keeps changing and a loop finds nothing to do.
 const PASS_GAP_MAX: Duration = Duration::from_millis(32);
-/// How long a loop waits after a pass that failed.
+/// Retry delay after a failed pass.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 
-/// What the loops have to know.
+/// Settings and dependencies of the controllers.
 pub struct Config {
-    /// The first command, on the node that begins the mesh.
+    /// The first command, on the node that initializes the mesh.
     pub init: Option<InitMesh>,
     /// The cluster, for the node's own facts.
     pub cluster: statemachine::ClusterId,
-    /// What this node says of itself.
+    /// This node's facts.
     pub facts: NodeFacts,
-    /// When the audit chain is signed.
+    /// The schedule for signing the audit chain.
     pub checkpoints: Schedule,
-    /// From one checkup of the members by their leader to the next.
+    /// Interval between the leader's checkups of the members.
     pub checkup_interval: Duration,
-    /// How long a drain's step is seen to be finished before the next begins: gives data planes time to notice.
+    /// Time for which a drain step must stay ready before the next begins, so that data planes can notice.
     pub drain_settle: Duration,
     /// Signs checkpoints.
     pub signer: Arc<dyn Signer>,
-    /// Where plans are worked out.
+    /// The threading mode for planning.
     pub threads: raft::Threads,
     /// The scorers that turn heartbeats into load.
     pub scorers: Scorers,
@@ -63,16 +63,16 @@ pub struct Config {
     pub refusals: Arc<RefusalLog>,
 }
 
-/// How a loop is.
+/// The status of one controller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LoopStatus {
     /// Its name.
     pub name: &'static str,
-    /// Whether it runs on this node now.
+    /// True if it currently runs on this node.
     pub running: bool,
     /// Passes since the start.
     pub passes: u64,
-    /// What the last pass that failed said; absent after a pass that did not.
+    /// The error of the last pass, if it failed.
     pub error: Option<String>,
 }
 
@@ -80,44 +80,44 @@ pub struct LoopStatus {
 pub struct Running {
     stop: CancellationToken,
     driver: tokio::task::JoinHandle<()>,
-    board: Board,
-    senses: Senses,
+    board: StatusBoard,
+    shared: SharedState,
 }
 
-/// What loops know that others may look at.
+/// Controller state that the rest of the node can read.
 #[derive(Clone)]
-struct Senses {
-    sight: Sight,
+struct SharedState {
+    last_checkup: LastCheckup,
     hearing: Hearing,
     rebalancer: RebalancerHandle,
 }
 
 impl Running {
-    /// How the loops are.
+    /// Returns the status of all controllers.
     #[must_use]
     pub fn status(&self) -> Vec<LoopStatus> {
         self.board.0.lock().clone()
     }
 
-    /// What this node saw of the members at its last checkup, while it leads. Sharing it costs nothing.
+    /// Returns a shared handle to the last checkup's measurements. Empty unless this node leads.
     #[must_use]
     pub fn seen(&self) -> Arc<Mutex<Vec<Seen>>> {
-        self.senses.sight.0.clone()
+        self.shared.last_checkup.0.clone()
     }
 
-    /// What this node hears of peers, while it leads. Sharing it costs nothing.
+    /// Returns a shared handle to the peer heartbeats that this node receives as leader.
     #[must_use]
     pub fn hearing(&self) -> Hearing {
-        self.senses.hearing.clone()
+        self.shared.hearing.clone()
     }
 
     /// Returns access to the rebalancer and its load estimates.
     #[must_use]
     pub fn rebalancer(&self) -> RebalancerHandle {
-        self.senses.rebalancer.clone()
+        self.shared.rebalancer.clone()
     }
 
-    /// Stops the loops and waits for them, at most as long as one proposal may take.
+    /// Stops the controllers, and waits for them for at most one proposal timeout.
     pub async fn stop(self) {
         self.stop.cancel();
         if tokio::time::timeout(PROPOSAL_TIMEOUT, self.driver).await.is_err() {
@@ -127,9 +127,9 @@ impl Running {
 }
 
 #[derive(Clone, Default)]
-struct Board(Arc<Mutex<Vec<LoopStatus>>>);
+struct StatusBoard(Arc<Mutex<Vec<LoopStatus>>>);
 
-impl Board {
+impl StatusBoard {
     fn update(&self, name: &'static str, change: impl FnOnce(&mut LoopStatus)) {
         let mut all = self.0.lock();
         if !all.iter().any(|status| status.name == name) {
@@ -150,7 +150,7 @@ impl Board {
 #[must_use]
 pub fn start(handle: Handle, config: Config) -> Running {
     let stop = CancellationToken::new();
-    let board = Board::default();
+    let board = StatusBoard::default();
     let node = Node {
         handle,
         clock: config.clock.clone(),
@@ -162,24 +162,24 @@ pub fn start(handle: Handle, config: Config) -> Running {
         config.scorers.clone(),
         config.threads,
     );
-    let senses = Senses {
-        sight: Sight::default(),
+    let shared = SharedState {
+        last_checkup: LastCheckup::default(),
         hearing,
         rebalancer: RebalancerHandle::new(node.clone(), config.threads, tracker),
     };
-    let driver = tokio::spawn(drive(node, config, board.clone(), senses.clone(), stop.clone()));
+    let driver = tokio::spawn(drive(node, config, board.clone(), shared.clone(), stop.clone()));
     Running {
         stop,
         driver,
         board,
-        senses,
+        shared,
     }
 }
 
 /// Loops that start and stop together.
 struct Group {
     node: Node,
-    board: Board,
+    board: StatusBoard,
     stop: CancellationToken,
     loops: JoinSet<()>,
 }
@@ -229,7 +229,7 @@ impl Group {
 }
 
 /// Runs the node's own loops always, the cluster's while the node leads, and the mesh's while it may serve.
-async fn drive(node: Node, config: Config, board: Board, senses: Senses, stop: CancellationToken) {
+async fn drive(node: Node, config: Config, board: StatusBoard, shared: SharedState, stop: CancellationToken) {
     let (status, serving) = (node.handle.watch_status(), node.handle.watch_serving());
     let mut own = Group {
         node,
@@ -245,39 +245,39 @@ async fn drive(node: Node, config: Config, board: Board, senses: Senses, stop: C
     own.spawn(Standing::default());
     own.spawn(Keys::new(config.signer.clone()));
     let leads = |status: &raft::Status| status.is_leader().then_some(());
-    let cluster = own.run_while(status, leads, |group| start_cluster_loops(group, &config, &senses));
+    let cluster = own.run_while(status, leads, |group| start_cluster_loops(group, &config, &shared));
     let mesh = own.run_while(
         serving,
         |serving| *serving,
-        |group| start_mesh_loops(group, &config, &senses),
+        |group| start_mesh_loops(group, &config, &shared),
     );
     futures::future::join(cluster, mesh).await;
     own.stop().await;
 }
 
-fn start_cluster_loops(group: &mut Group, config: &Config, senses: &Senses) {
+fn start_cluster_loops(group: &mut Group, config: &Config, shared: &SharedState) {
     if let Some(init) = config.init.clone() {
         group.spawn(Bootstrap { init });
     }
-    group.spawn(Checkup::new(config.checkup_interval, senses.sight.clone()));
+    group.spawn(Checkup::new(config.checkup_interval, shared.last_checkup.clone()));
 }
 
 /// Starts the mesh's loops with empty caches, because the cluster may have been seeded again since they last ran.
-fn start_mesh_loops(group: &mut Group, config: &Config, senses: &Senses) {
-    let tracker = senses.rebalancer.tracker();
+fn start_mesh_loops(group: &mut Group, config: &Config, shared: &SharedState) {
+    let tracker = shared.rebalancer.tracker();
     group.spawn(Drain::new(config.drain_settle));
-    group.spawn(Presence::new(senses.hearing.clone()));
+    group.spawn(Presence::new(shared.hearing.clone()));
     group.spawn(Namespaces::new(config.threads, tracker.clone()));
     group.spawn(Shards::new(config.threads, tracker.clone()));
-    group.spawn(Rebalancer::new(senses.rebalancer.clone()));
+    group.spawn(Rebalancer::new(shared.rebalancer.clone()));
     group.spawn(Retention::new());
     group.spawn(Approvals::new());
     group.spawn(Joins::new());
     group.spawn(Checkpoint::new(config.checkpoints, config.signer.clone()));
 }
 
-/// Runs one loop: a pass, then sleep until the state changes or the period is over.
-async fn run<C: Controller>(mut controller: C, node: Node, board: Board, stop: CancellationToken) {
+/// Runs one controller: a pass, then a sleep until the state changes or the period ends.
+async fn run<C: Controller>(mut controller: C, node: Node, board: StatusBoard, stop: CancellationToken) {
     let name = controller.name();
     board.update(name, |status| status.running = true);
     let signal = controller.signal().unwrap_or_default();
@@ -332,7 +332,7 @@ async fn run<C: Controller>(mut controller: C, node: Node, board: Board, stop: C
             if !views.has_changed().unwrap_or(false) {
                 gap = PASS_GAP;
             }
-            // A failure is not repeated at the pace of other writes.
+            // After a failure, state changes do not trigger an earlier retry.
             if failed || views.changed().await.is_err() {
                 std::future::pending::<()>().await;
             }

@@ -9,7 +9,7 @@ use crate::controller::{Controller, Node, Pace, Pass};
 
 /// The pause after a pass that changed nothing. Every commit wakes this loop.
 const PAUSE: Duration = Duration::from_millis(250);
-/// The most peers that one pass fences.
+/// Maximum number of peers fenced per pass.
 const FENCES_MAX: usize = 4;
 
 /// Proposes [`FenceShards`] and [`ForgetPeers`] while they have work.

@@ -1,4 +1,4 @@
-//! Each node reports the key that it proves itself by to the cluster, so that earlier keys of it are refused.
+//! Reports each node's current key to the cluster, so that its earlier keys are rejected.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,17 +14,17 @@ use crate::{
     ports::Signer,
 };
 
-/// The feature level from which on the cluster knows keys.
+/// The first feature level at which the cluster records keys.
 const LEVEL: u32 = 3;
-/// For how long connections that were made with the certificate before may still carry requests.
+/// Time for which connections made with the previous certificate may still carry requests.
 const SETTLE: Duration = Duration::from_secs(5);
 
 /// Proposes this node's key until the cluster has it.
 pub(crate) struct Keys {
     signer: Arc<dyn Signer>,
-    /// The key in use, and the time from which on no connection is in use that was made with the one before.
+    /// The current key, and the time after which no connection uses the previous one.
     current: Option<(MemberKey, Instant)>,
-    /// The key that the log was told of as replaced.
+    /// The key for which the replacement error was already logged.
     reported: Option<MemberKey>,
 }
 
@@ -37,8 +37,8 @@ impl Keys {
         }
     }
 
-    /// For how long connections may still be in use that were made with the certificate before. The leader takes a report
-    /// only over a connection that was made with the certificate that it is about.
+    /// Returns the time left until no connection uses the previous certificate. The leader accepts a key report only
+    /// over a connection made with that key's certificate.
     fn settles_in(&mut self, key: MemberKey, node: &Node) -> Duration {
         let settled = match self.current {
             Some((current, settled)) if current == key => settled,
@@ -97,7 +97,7 @@ impl Controller for Keys {
             key,
         };
         node.handle.propose_cluster_anywhere(command, node.deadline()).await?;
-        tracing::info!(key = %key.key, "the cluster knows this node by this key; earlier ones are refused");
+        tracing::info!(key = %key.key, "node key recorded; earlier keys are now refused");
         Ok(Pass::Idle)
     }
 }

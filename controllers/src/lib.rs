@@ -1,10 +1,10 @@
-//! The loops of a node: they look at the replicated state, see what is to be done, and propose it.
+//! A node's control loops. Each reads the replicated state and proposes the next step.
 //!
-//! A loop takes no input and keeps nothing that matters in memory: it is woken by every change of the state and by a
-//! period, looks at the state afresh, and proposes the next step, conditioned so that a step proposed twice or by a
-//! deposed leader is refused. Killing the process at any point loses nothing.
+//! A loop takes no input and keeps no essential state in memory. Every state change wakes it, as does a periodic timer.
+//! Its proposals are conditional, so duplicates and steps of a deposed leader are rejected. Killing the process at any
+//! point loses nothing.
 //!
-//! Does not decide what a step does (`statemachine` handlers and planners do) and knows nothing of the API.
+//! The effect of a step is decided by `statemachine` handlers and planners. This crate does not depend on the API.
 
 mod approvals;
 mod bootstrap;
@@ -34,7 +34,7 @@ pub use self::{
     driver::{Config, LoopStatus, Running, start},
     loads::{CurrentLoads, LoadTracker},
     ports::{Signed, Signer, SignerError},
-    presence::{Answer as BeatAnswer, Hearing},
+    presence::{Hearing, HeartbeatResponse},
     rebalancer::RebalancerHandle,
     refusals::RefusalLog,
 };

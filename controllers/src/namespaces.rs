@@ -1,5 +1,4 @@
-//! Carries operations on namespaces out, batch by batch: makes shards, takes them away, moves them to where a new description
-//! wants them.
+//! Advances namespace operations in batches: creates shards, deletes them, and moves them to match a new spec.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -25,26 +24,25 @@ use crate::{
     loads::LoadTracker,
 };
 
-/// The most shards of one command: applying it takes a few milliseconds at the most.
+/// Maximum number of shards per command, so that applying it takes at most a few milliseconds.
 const BATCH_MAX: usize = 200;
-/// The most operations that one pass goes on with. Those that only wait for others are not among them.
+/// Maximum number of operations advanced per pass. Operations that only wait do not count.
 const OPERATIONS_MAX: usize = 16;
-/// The most commands that one pass proposes for one operation.
+/// Maximum number of commands per operation and pass.
 const COMMANDS_MAX: usize = 4;
-/// How long nothing is proposed after a pass of which nothing came.
-const AFTER_NOTHING: Duration = Duration::from_millis(500);
+/// Backoff after a pass that changed nothing.
+const IDLE_BACKOFF: Duration = Duration::from_millis(500);
 
-/// Goes on with every operation on a namespace that runs.
+/// Advances all running namespace operations.
 pub(crate) struct Namespaces {
     threads: raft::Threads,
     tracker: LoadTracker,
     pace: Pace,
-    /// Where the shards of the namespace go that was made last: the same for all of its batches, unless peers change. Only
-    /// saves the time to lay it out again.
+    /// Cached layout of the namespace being created. It is valid for all its batches unless peers change.
     placed: Placed,
-    /// The operation that the next pass begins with: the pass before left it.
+    /// The operation at which the previous pass stopped, and the next one starts.
     next: Option<OperationId>,
-    /// What became of the moves so far.
+    /// Tracks the outcomes of earlier moves.
     avoid: Avoid,
 }
 
@@ -78,7 +76,7 @@ impl Controller for Namespaces {
         let placed = self.placed.take();
         let mut running = running(&view.state().mesh);
         let now_ms = node.handle.mesh_time_ms()?;
-        // Also while there is nothing to do: a move that ended long ago says nothing about its target at the next occasion.
+        // Runs even when idle, so that the outcome of an old move does not count against its target later.
         self.avoid.look(&view.state().mesh, now_ms);
         if running.is_empty() {
             return Ok(Pass::Idle);
@@ -116,9 +114,9 @@ impl Controller for Namespaces {
         }
         self.avoid.expect(&view.state().mesh, &steps.begin);
         if node.propose_all("namespaces", steps.commands).await? == 0 {
-            // Peers have changed under the plan, or everything that is left waits for others.
-            self.pace.pause(AFTER_NOTHING);
-            return Ok(Pass::Again(AFTER_NOTHING));
+            // Peers changed after planning, or all remaining work is waiting.
+            self.pace.pause(IDLE_BACKOFF);
+            return Ok(Pass::Again(IDLE_BACKOFF));
         }
         self.placed = steps.placed;
         Ok(match &self.next {
@@ -130,7 +128,7 @@ impl Controller for Namespaces {
 
 type Placed = Option<(OperationId, Layout)>;
 
-/// The operations on namespaces that run, oldest first.
+/// Returns the running namespace operations, oldest first.
 fn running(mesh: &MeshState) -> Vec<(OperationId, NamespaceId)> {
     let all = mesh.running();
     all.filter_map(|operation| match &operation.kind {
@@ -140,20 +138,20 @@ fn running(mesh: &MeshState) -> Vec<(OperationId, NamespaceId)> {
     .collect()
 }
 
-/// What one pass does.
+/// The plan of one pass.
 struct Steps {
     commands: Vec<Command>,
-    /// The moves that these begin.
+    /// The moves that the commands begin.
     begin: Vec<Begin>,
-    /// Where the shards go of the first namespace that is being made.
+    /// The layout of the first namespace that is being created.
     placed: Placed,
     /// The first operation that was left for the next pass.
     next: Option<OperationId>,
 }
 
 impl Steps {
-    /// The next commands of these operations, in their order, until enough of them have gone on. `placed` is what the pass before
-    /// has found out; `avoid` says who is given no more at this mesh time.
+    /// Plans the next commands of these operations in order, up to [`OPERATIONS_MAX`]. `placed` is the previous pass's
+    /// cached layout. `avoid` holds the peers that get no moves at the given mesh time.
     fn of(
         mesh: &MeshState,
         loads: &Loads,
@@ -168,9 +166,9 @@ impl Steps {
             placed: None,
             next: None,
         };
-        let mut gone_on = 0;
+        let mut advanced = 0;
         for (operation, namespace) in running {
-            if gone_on >= OPERATIONS_MAX {
+            if advanced >= OPERATIONS_MAX {
                 steps.next = Some(operation.clone());
                 break;
             }
@@ -184,11 +182,11 @@ impl Steps {
                     steps.placed = steps.placed.or(placed);
                     commands
                 }
-                NamespacePhase::Deleting => taken_away(mesh, namespace, operation, avoid.1),
+                NamespacePhase::Deleting => delete_batch(mesh, namespace, operation, avoid.1),
                 NamespacePhase::Reshaping => reshaped(mesh, loads, namespace, operation, avoid, &mut steps.begin),
                 NamespacePhase::Active => Vec::new(),
             };
-            gone_on += usize::from(!commands.is_empty());
+            advanced += usize::from(!commands.is_empty());
             steps.commands.extend(commands);
         }
         steps
@@ -204,8 +202,8 @@ fn shape(operation: &Operation, placements: Vec<Placement>) -> Vec<Command> {
     vec![shape.into()]
 }
 
-/// The next shards of a namespace that go; or its name, once nobody can serve any of them.
-fn taken_away(mesh: &MeshState, namespace: &Namespace, operation: &Operation, now_ms: u64) -> Vec<Command> {
+/// Returns the command that deletes the next shards, or the namespace itself once no peer can still serve its shards.
+fn delete_batch(mesh: &MeshState, namespace: &Namespace, operation: &Operation, now_ms: u64) -> Vec<Command> {
     let waits = mesh.shards_of(&namespace.id).next().is_none() && !is_quiet(operation, now_ms);
     if waits {
         Vec::new()
@@ -214,7 +212,7 @@ fn taken_away(mesh: &MeshState, namespace: &Namespace, operation: &Operation, no
     }
 }
 
-/// The next shards of a namespace that is being made, where they belong.
+/// Returns the command that creates and places a namespace's next shards.
 fn make(
     mesh: &MeshState,
     loads: &Loads,
@@ -232,7 +230,7 @@ fn make(
     shape(operation, placements.collect())
 }
 
-/// What is left of the way to a new description: owners first, copies then.
+/// Returns the next commands of a reshape: first owners, then copies.
 fn reshaped(
     mesh: &MeshState,
     loads: &Loads,
@@ -259,7 +257,7 @@ fn reshaped(
             let copies = copies.to_vec();
             PlaceCopies { copies }.into()
         }));
-        // Not with the last of them: those whose shards have changed meanwhile are left out, and looked at again.
+        // Finishes only in a later pass: apply skips shards that changed meanwhile, and they must be planned again.
         if copies.is_empty() {
             commands.push(advance(operation.done, true).into());
         }
@@ -282,9 +280,8 @@ fn reshaped(
     commands
 }
 
-/// Those of the wanted moves that could begin now, all together, at most a batch; in their order. Where somebody has to go is
-/// written down, so the shards of a peer that is given nothing now wait until it may be tried again: with one move then, the
-/// first that there is room for.
+/// Returns the wanted moves that can begin together now, in order, up to one batch. Targets are fixed in the plan, so
+/// moves to an avoided peer wait until its backoff ends. It then gets one trial move: the first that fits the limits.
 fn admitted(mesh: &MeshState, wanted: Vec<Begin>, (avoid, now_ms): (&Avoid, u64)) -> Vec<Begin> {
     let avoided = avoid.avoided(mesh, now_ms);
     let mut tried = BTreeSet::new();
@@ -308,7 +305,7 @@ fn admitted(mesh: &MeshState, wanted: Vec<Begin>, (avoid, now_ms): (&Avoid, u64)
     begin
 }
 
-/// Works off every operation on a namespace, pass after pass, while anything comes of it.
+/// Runs passes until no namespace operation makes progress.
 #[cfg(test)]
 pub(crate) fn work_off(world: &mut crate::world::World) {
     loop {
@@ -333,7 +330,7 @@ mod tests {
 
     const MANY: u8 = 20;
 
-    /// Begins to spread a namespace over who is there now.
+    /// Starts reshaping a namespace over the current peers.
     fn spread(world: &mut World, n: u8, replicas: u32) {
         let (id, spec) = (namespace(n), spec(4, replicas));
         let target = reshape::target(
@@ -364,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn operations_that_only_wait_keep_no_other_from_going_on() {
+    fn waiting_operations_do_not_block_others() {
         let mut world = World::of(1);
         for n in 0..MANY {
             world.create(n, 4, 0);
@@ -378,18 +375,18 @@ mod tests {
         for n in 0..MANY {
             spread(&mut world, n, 0);
         }
-        // Until all wait for peers to say that they are ready, or for room.
+        // Runs until all operations wait for peers to report ready, or for move capacity.
         work_off(&mut world);
         assert_eq!(running(world.mesh()).len(), usize::from(MANY));
         assert!(steps(&world).commands.is_empty());
         world.create(MANY, 4, 0);
         let next = steps(&world);
-        assert_eq!(next.commands.len(), 1, "the youngest goes on");
+        assert_eq!(next.commands.len(), 1, "the newest operation advances");
         assert_eq!(next.next, None);
     }
 
     #[test]
-    fn a_pass_ends_after_enough_operations_and_names_whom_it_left() {
+    fn pass_stops_at_operation_limit_and_returns_next_operation() {
         let mut world = World::of(1);
         for n in 0..MANY {
             world.create(n, 4, 0);
@@ -402,7 +399,7 @@ mod tests {
         );
     }
 
-    /// A move of each of the shards of a namespace that a peer owns.
+    /// Returns a move for each of a namespace's shards that a peer owns.
     fn moves(world: &World, n: u8, from: u8, to: u8) -> Vec<Begin> {
         let (id, owner) = (namespace(n), peer(from));
         let shards = world.mesh().shards_of(&id);
@@ -417,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_refused_is_tried_with_a_move_that_there_is_room_for() {
+    fn avoided_peer_is_retried_with_one_admissible_move() {
         let mut world = World::of(2);
         for n in 0..2 {
             world.create(n, 64, 0);
@@ -428,7 +425,7 @@ mod tests {
         }
         let seen = (0..4).map(|n| (peer(n), Health::Unknown, Health::Alive)).collect();
         assert!(world.run(ObservePeers { seen }.into()));
-        // What the one is to take from the other comes to nothing.
+        // A move from peer 1 to peer 2 is cancelled.
         let refused: Vec<Begin> = moves(&world, 0, 1, 2).into_iter().take(1).collect();
         let id = refused[0].0.clone();
         begin(&mut world, refused);
@@ -446,7 +443,7 @@ mod tests {
         assert!(world.run(end.into()));
         avoid.look(world.mesh(), 0);
         assert!(avoid.avoided(world.mesh(), 0).contains(&peer(2)));
-        // Meanwhile the first source gets as many moves as it may have.
+        // Meanwhile peer 0 reaches its limit of concurrent moves.
         let most = usize::try_from(world.mesh().settings().moves_per_peer_max).unwrap();
         let others: Vec<Begin> = moves(&world, 1, 0, 3).into_iter().take(most).collect();
         assert_eq!(others.len(), most);
@@ -463,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reshaping_is_over_only_when_every_copy_is_where_it_is_to_be() {
+    fn reshape_ends_only_after_all_copies_are_placed() {
         let mut world = World::of(1);
         world.create(0, 4, 1);
         work_off(&mut world);
@@ -472,7 +469,7 @@ mod tests {
         }
         spread(&mut world, 0, 1);
         let id = running(world.mesh()).first().unwrap().0.clone();
-        // Nobody has been heard of, so moves end where they begin.
+        // No peer has sent a heartbeat, so moves complete immediately.
         while world.mesh().operation(&id).unwrap().active_step() == Some(0) {
             for command in steps(&world).commands {
                 world.run(command);

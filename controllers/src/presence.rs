@@ -1,7 +1,7 @@
-//! The leader hears the peers: it keeps what they say of themselves, and has replicated how they are.
+//! Tracks peer heartbeats on the leader, and replicates peer health.
 //!
-//! What is heard is soft state of one leader ([`statemachine::presence::Table`]); only transitions become commands, so that the
-//! next leader goes on from there.
+//! Heartbeats are the leader's soft state ([`statemachine::presence::Table`]). Only health transitions are replicated,
+//! and the next leader resumes from them.
 
 mod batches;
 mod leases;
@@ -20,51 +20,51 @@ use statemachine::{
 use tokio::{sync::Notify, time::Instant};
 
 use self::{
-    batches::{Refused, Seen, batch, record_bytes},
+    batches::{RejectionBackoff, Transition, batch, record_bytes},
     leases::{Forked, Leases},
 };
 use crate::controller::{Controller, Node, Pass};
 
-/// From one look at the peers to the next. The state changes all the time, and lateness is no matter of milliseconds.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// The most commands of one pass.
+/// Minimum interval between health checks. Every commit wakes this loop, and liveness needs no millisecond precision.
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// Maximum number of commands per pass.
 const BATCHES_MAX: usize = 4;
 
-/// What this node hears of peers while it leads. Cloning shares it.
+/// The peer heartbeats that this node receives as leader. Clones share them.
 #[derive(Debug, Clone, Default)]
 pub struct Hearing(Arc<Mutex<Inner>>);
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// While this node leads.
+    /// `Some` while this node leads.
     table: Option<Table>,
     mass_silence: Option<MassSilence>,
-    /// How peers were found to be, and how many of them, since the start.
+    /// Number of transitions into each health state since the process started.
     transitions: BTreeMap<Health, u64>,
     condition_changed: Arc<Notify>,
 }
 
-/// What a heartbeat is answered with.
+/// The response to a heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Answer {
-    /// For how long the peer may serve, in ms from when it sent the heartbeat; 0: it may not.
+pub struct HeartbeatResponse {
+    /// Time for which the peer may serve, in ms from sending the heartbeat. 0 means that it may not serve.
     pub lease_ms: u64,
-    /// When it is to send the next.
+    /// Time until the peer's next heartbeat, in ms.
     pub next_ms: u64,
 }
 
 impl Hearing {
-    /// Takes a heartbeat that came in at `received_ms` of mesh time. Leadership was confirmed since, and `known` is how the
-    /// state then had the peer. None while this node does not listen.
+    /// Records a heartbeat received at mesh time `received_ms`. The caller must have confirmed leadership since, and
+    /// read `known` from the confirmed state. Returns `None` if this node is not tracking heartbeats.
     #[must_use]
-    pub fn beat(&self, peer: &PeerId, known: Known, received_ms: u64, report: Report) -> Option<Answer> {
+    pub fn beat(&self, peer: &PeerId, known: Known, received_ms: u64, report: Report) -> Option<HeartbeatResponse> {
         let mut inner = self.0.lock();
         let table = inner.table.as_mut()?;
         let previous = table.heard(peer).map(|heard| heard.report.condition);
         let changed = previous.unwrap_or_default() != report.condition;
         let lease_ms = table.beat(peer, known, received_ms, report);
         let every_ms = table.terms().beat_every_ms();
-        // Whoever waits to be alive is not kept waiting for long.
+        // A peer that is not alive yet gets the shortest interval, so that it gets its lease soon.
         let next_ms = match known.health {
             Health::Alive => every_ms,
             Health::Unknown | Health::Suspect | Health::Dead => table.terms().beat_soonest_ms(),
@@ -72,10 +72,10 @@ impl Hearing {
         if changed {
             inner.condition_changed.notify_one();
         }
-        Some(Answer { lease_ms, next_ms })
+        Some(HeartbeatResponse { lease_ms, next_ms })
     }
 
-    /// Returns true if a suspect peer's last lease has expired; false while this node does not listen.
+    /// Returns true if a suspect peer's last lease has expired. False if this node is not tracking heartbeats.
     #[must_use]
     pub fn lease_expired(&self, peer: &PeerId, known: Known, now_ms: u64) -> bool {
         let inner = self.0.lock();
@@ -85,7 +85,7 @@ impl Hearing {
             .is_some_and(|table| table.lease_expired(peer, known, now_ms))
     }
 
-    /// Returns the latest heartbeat of every peer; `None` while this node does not listen.
+    /// Returns the latest heartbeat of every peer, or `None` if this node is not tracking heartbeats.
     #[must_use]
     pub fn reports(&self) -> Option<Reports> {
         self.0.lock().table.as_ref().map(|table| table.reports().clone())
@@ -127,7 +127,7 @@ impl Hearing {
         Arc::clone(&self.0.lock().condition_changed)
     }
 
-    /// What was heard of each of these peers; nothing while this node does not listen.
+    /// Returns the latest heartbeat of each of these peers. All are `None` if this node is not tracking heartbeats.
     #[must_use]
     pub fn of(&self, peers: &[PeerId]) -> Vec<Option<Heard>> {
         let inner = self.0.lock();
@@ -135,21 +135,21 @@ impl Hearing {
         peers.iter().map(heard).collect()
     }
 
-    /// Why none of the peers that stay is declared dead at the moment, if anything keeps this node from it.
+    /// Returns the current mass silence, if any. During one, peers that are not leaving are not declared dead.
     #[must_use]
     pub fn mass_silence(&self) -> Option<MassSilence> {
         self.0.lock().mass_silence
     }
 
-    /// How many peers were found to be in each health since the start.
+    /// Returns the number of transitions into each health state since the process started.
     #[must_use]
     pub fn transitions(&self) -> BTreeMap<Health, u64> {
         self.0.lock().transitions.clone()
     }
 
-    /// Takes note that what was proposed of these peers was applied, and what it changed: a peer that was seen otherwise by
-    /// then is left out.
-    fn settle(&self, proposed: &[Seen], changes: &[Change]) {
+    /// Records that the proposed transitions were applied, and counts the actual changes. Apply skips a peer whose
+    /// health changed meanwhile.
+    fn settle(&self, proposed: &[Transition], changes: &[Change]) {
         let mut inner = self.0.lock();
         if let Some(table) = inner.table.as_mut() {
             table.settled(proposed.iter().map(|(peer, ..)| peer));
@@ -162,15 +162,15 @@ impl Hearing {
     }
 }
 
-/// Looks who is there while this node leads, and who is not.
+/// Detects peer health transitions while this node leads.
 pub(crate) struct Presence {
     hearing: Hearing,
     next: Instant,
-    /// Whether the state is known to have everything that leaders before have decided, and what this one has proposed.
+    /// True if the local state includes all commits of earlier leaders and all proposals of this one.
     settled: bool,
     leases: Leases,
     forked: Forked,
-    refused: Refused,
+    refused: RejectionBackoff,
 }
 
 impl Presence {
@@ -181,16 +181,16 @@ impl Presence {
             settled: false,
             leases: Leases::default(),
             forked: Forked::default(),
-            refused: Refused::default(),
+            refused: RejectionBackoff::default(),
         }
     }
 
-    /// What follows from what was heard by now.
+    /// Derives health transitions from the heartbeats received so far.
     fn judge(&self, mesh: &MeshState, terms: Terms, out: Out, now_ms: u64) -> Findings {
         let mut inner = self.hearing.0.lock();
         let table = inner.table.get_or_insert_with(|| Table::new(terms, now_ms));
         table.set_terms(terms, out);
-        // Leases go on during a freeze. A verdict could not be committed, and would only cost its peer the lease.
+        // Leases continue during a freeze. A transition could not be committed, and would only cost its peer the lease.
         if mesh.is_frozen() {
             return Findings::default();
         }
@@ -201,16 +201,16 @@ impl Presence {
             (None, Some(MassSilence { silent, of })) => tracing::warn!(
                 silent,
                 of,
-                "too many peers are silent at once: it is the network or this node, and of those that stay nobody is declared dead"
+                "too many peers are silent at once: suspecting the network or this node, so only leaving peers are declared dead"
             ),
-            (Some(_), None) => tracing::info!("the peers are heard again, or few enough are silent"),
+            (Some(_), None) => tracing::info!("mass silence ended"),
             (None, None) | (Some(_), Some(_)) => {}
         }
         findings
     }
 
-    /// Has it replicated how these peers are. False where it was refused: then nothing of it was.
-    async fn propose(&self, node: &Node, seen: &[Seen]) -> Result<bool, Error> {
+    /// Proposes health transitions. Returns false if the command was rejected, in which case none was recorded.
+    async fn propose(&self, node: &Node, seen: &[Transition]) -> Result<bool, Error> {
         let request = Request {
             origin: node.origin("presence"),
             conditions: Conditions::default(),
@@ -223,7 +223,7 @@ impl Presence {
                 return Ok(true);
             }
             Some(Outcome::Rejected(rejection)) => rejection.detail(),
-            Some(Outcome::Staged { .. }) => "it waits for a second person".to_owned(),
+            Some(Outcome::Staged { .. }) => "it awaits approval".to_owned(),
             Some(Outcome::Replayed { .. }) => "it took no effect".to_owned(),
             None => {
                 return Err(Error::unavailable(
@@ -232,7 +232,7 @@ impl Presence {
             }
         };
         let (peers, first) = (seen.len(), seen.first().map(|(peer, ..)| peer.as_str()));
-        tracing::warn!(peers, first, reason = %why, "how peers are seen could not be recorded; it is tried again later");
+        tracing::warn!(peers, first, reason = %why, "cannot record peer health; retrying later");
         Ok(false)
     }
 }
@@ -250,7 +250,7 @@ impl Controller for Presence {
     }
 
     fn period(&self) -> Duration {
-        LOOK_EVERY
+        CHECK_INTERVAL
     }
 
     fn runs_while_frozen(&self) -> bool {
@@ -262,8 +262,8 @@ impl Controller for Presence {
         if !wait.is_zero() {
             return Ok(Pass::Again(wait));
         }
-        self.next = Instant::now() + LOOK_EVERY;
-        // Whether a suspicion is old enough to be a death is judged by the state, so it has to be all of it.
+        self.next = Instant::now() + CHECK_INTERVAL;
+        // The state must be current, because it determines if a peer has been suspect long enough to be dead.
         let view = match self.settled {
             true => node.handle.view(),
             false => node.handle.confirm_leadership(node.deadline()).await?,
@@ -289,14 +289,14 @@ impl Controller for Presence {
                 break;
             }
             for (peer, from, to) in now {
-                tracing::info!(%peer, from = from.word(), to = to.word(), "a peer is seen otherwise");
+                tracing::info!(%peer, from = from.word(), to = to.word(), "peer health changed");
             }
             let recorded = self.propose(node, now).await?;
             refused |= !recorded;
             rest = rest.split_at(self.refused.note(now, recorded, Instant::now())).1;
         }
         self.settled = true;
-        // What was refused is not tried again at once: it may be refused whoever it is about.
+        // A rejected command is not retried immediately, because the rejection may apply to any peer.
         if !rest.is_empty() && !refused {
             self.next = Instant::now();
         }
@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_was_applied_is_settled_and_counted() {
+    fn only_applied_transitions_are_counted() {
         let hearing = Hearing::default();
         let terms = Terms::default();
         let known = Known {
@@ -389,8 +389,8 @@ mod tests {
             let answer = hearing.beat(&id(0), known, now_ms, Report::default());
             answer.unwrap().lease_ms
         };
-        assert_eq!(lease_ms(), 0, "it is not known yet what came of it");
-        // The other one was seen otherwise by then, so nothing was changed of it.
+        assert_eq!(lease_ms(), 0, "no lease while the transition is pending");
+        // The other peer's health had changed meanwhile, so apply skipped it.
         let change = Change {
             before: Some(record(id(0), Health::Alive)),
             after: Some(record(id(0), Health::Suspect)),

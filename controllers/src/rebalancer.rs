@@ -20,7 +20,7 @@ use crate::{
 const NAME: &str = "rebalancer";
 /// The time between two steps while no plan makes progress.
 const STEP_EVERY: Duration = Duration::from_secs(1);
-/// The longest time that a plan by hand waits for a new leader to hear all peers.
+/// Maximum time that a manual plan waits for a new leader to hear from all peers.
 const HEARD_WITHIN: Duration = Duration::from_secs(3);
 const HEARD_POLL: Duration = Duration::from_millis(200);
 

@@ -1,4 +1,4 @@
-//! Refusals on their way into the audit trail: bounded, batched, and never in the way of a request.
+//! Records refused requests in the audit trail. The buffer is bounded and batched, and never delays a request.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -12,14 +12,14 @@ use tokio::time::Instant;
 
 use crate::controller::{Controller, Node, Pass};
 
-/// How often what has gathered is committed.
+/// Interval between commits of the buffer.
 const COMMIT_EVERY: Duration = Duration::from_secs(1);
-/// The shortest time between two notes in the trail of a cluster that is not active.
+/// Minimum interval between two notes in the trail of a cluster that is not active.
 const NOTE_EVERY: Duration = Duration::from_secs(60);
-/// The most refusals of one principal in a batch; the rest are counted.
+/// Maximum number of refusals per principal and batch. Further ones are only counted.
 const PER_PRINCIPAL_MAX: u32 = 16;
 
-/// Gathers refusals of this node until they are committed.
+/// Buffers this node's refusals until they are committed.
 #[derive(Default)]
 pub struct RefusalLog {
     pending: Mutex<Pending>,
@@ -33,7 +33,7 @@ struct Pending {
 }
 
 impl RefusalLog {
-    /// Takes one refusal. Never blocks and never grows beyond a batch: what is too much is counted.
+    /// Buffers one refusal. Never blocks. Refusals beyond one batch are only counted.
     pub fn note(&self, refusal: Refusal) {
         let mut pending = self.pending.lock();
         let noted = pending.per_principal.get(&refusal.actor).copied().unwrap_or(0);
@@ -54,7 +54,7 @@ impl RefusalLog {
         (!refusals.is_empty() || suppressed > 0).then_some(RecordRefusals { refusals, suppressed })
     }
 
-    /// Takes back a batch that could not be committed.
+    /// Returns a batch to the buffer after a failed commit.
     fn put_back(&self, batch: RecordRefusals) {
         self.pending.lock().suppressed += batch.suppressed;
         batch.refusals.into_iter().for_each(|refusal| self.note(refusal));
@@ -69,7 +69,7 @@ impl RefusalLog {
     }
 }
 
-/// Commits what has gathered.
+/// Commits the buffered refusals.
 pub(crate) struct Committer {
     log: Arc<RefusalLog>,
     next: Instant,

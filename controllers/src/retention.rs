@@ -1,4 +1,4 @@
-//! Lets history go that the settings do not ask to keep.
+//! Compacts history according to the retention settings.
 
 use std::time::Duration;
 
@@ -10,11 +10,11 @@ use tokio::time::Instant;
 
 use crate::controller::{Controller, Node, Pass};
 
-/// From one look at the history to the next: retention is no matter of milliseconds, and the state changes all the time.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// How long nothing is proposed after a refusal.
+/// Minimum interval between checks. Every commit wakes this loop, and retention needs no millisecond precision.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Backoff after a rejection.
 const AFTER_REJECTION: Duration = Duration::from_secs(10);
-/// The most checkpoints that one step passes: each is a record that goes, and a command changes so many at the most.
+/// Maximum number of checkpoints per step. Each is a deleted record, and a command's number of changes is limited.
 const CHECKPOINTS_PER_STEP_MAX: usize = 500;
 
 /// Moves the floor up, one bounded step at a time, while history goes back further than `retention.history` and
@@ -45,7 +45,7 @@ impl Controller for Retention {
         if !wait.is_zero() {
             return Ok(Pass::Again(wait));
         }
-        self.not_before = Instant::now() + LOOK_EVERY;
+        self.not_before = Instant::now() + CHECK_INTERVAL;
         let Some(command) = next(&node.handle.view())? else {
             return Ok(Pass::Idle);
         };
@@ -58,23 +58,23 @@ impl Controller for Retention {
         let committed = node.handle.propose(request, node.deadline()).await?;
         match committed.unit().map(|recorded| &recorded.unit.outcome) {
             Some(Outcome::Rejected(rejection)) => {
-                tracing::warn!(%to, reason = %rejection.detail(), "history could not be compacted; it is tried later");
+                tracing::warn!(%to, reason = %rejection.detail(), "cannot compact history; retrying later");
                 self.not_before = Instant::now() + AFTER_REJECTION;
             }
             Some(Outcome::Applied { .. } | Outcome::Staged { .. } | Outcome::Replayed { .. }) | None => {}
         }
-        Ok(Pass::Again(LOOK_EVERY))
+        Ok(Pass::Again(CHECK_INTERVAL))
     }
 }
 
-/// The next step, if one is due. Reads a few dozen rows of history at the most.
+/// Returns the next step, if one is due. Reads at most a few dozen history rows.
 fn next(view: &View) -> Result<Option<CompactHistory>, Error> {
     let mesh = &view.state().mesh;
     let Some(record) = mesh.mesh().filter(|record| record.feature_level >= 2) else {
         return Ok(None);
     };
     let floor = record.floor;
-    // Checkpoints that an earlier command was too small for.
+    // An earlier command may have hit its limit and left checkpoints below the floor.
     let is_left = mesh
         .checkpoints_below(Revision(floor.0.saturating_sub(1)))
         .next()

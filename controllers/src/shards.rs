@@ -17,21 +17,21 @@ use crate::{
     loads::LoadTracker,
 };
 
-/// The most moves that one command begins: each is a record, and applying a command takes a few milliseconds at the most.
+/// Maximum number of moves begun per command, so that applying it takes at most a few milliseconds.
 const MOVES_MAX: usize = 200;
-/// The most shards that one command gives other copies.
+/// Maximum number of shards whose copies one command changes.
 const COPIES_MAX: usize = 200;
-/// The most steps of moves that are ended in one pass; each is a command.
+/// Maximum number of move steps ended per pass. Each is a command.
 const ENDS_MAX: usize = 64;
-/// How long nothing is proposed after a round of which nothing came.
-const AFTER_NOTHING: Duration = Duration::from_secs(1);
+/// Backoff after a round that changed nothing.
+const IDLE_BACKOFF: Duration = Duration::from_secs(1);
 
-/// Carries out what [`reconcile::round`] finds, round after round.
+/// Proposes the commands that [`reconcile::round`] plans.
 pub(crate) struct Shards {
     threads: raft::Threads,
     tracker: LoadTracker,
     pace: Pace,
-    /// What became of the moves so far.
+    /// Tracks the outcomes of earlier moves.
     avoid: Avoid,
 }
 
@@ -106,14 +106,14 @@ impl Controller for Shards {
             return Ok(next);
         }
         if node.propose_all("shards", commands).await? == 0 {
-            self.pace.pause(AFTER_NOTHING);
-            return Ok(Pass::Again(AFTER_NOTHING));
+            self.pace.pause(IDLE_BACKOFF);
+            return Ok(Pass::Again(IDLE_BACKOFF));
         }
         Ok(Pass::Again(Duration::ZERO))
     }
 }
 
-/// The commands of a round, as many as one pass proposes.
+/// Returns a round's commands, within the limits of one pass.
 fn commands(mesh: &MeshState, round: Round) -> Vec<Command> {
     let mut commands = Vec::new();
     let moves = round.moves(mesh, MOVES_MAX);
@@ -127,7 +127,7 @@ fn commands(mesh: &MeshState, round: Round) -> Vec<Command> {
     commands
 }
 
-/// When the step of the next move has taken too long.
+/// Returns the time until the earliest deadline of a move step.
 fn next_deadline(mesh: &MeshState, now_ms: u64) -> Option<Duration> {
     let moving = mesh.moving().filter_map(|shard| shard.moving.as_ref());
     let soonest = moving.map(|moving| moving.deadline_ms).min()?;

@@ -1,6 +1,6 @@
-//! Each node tells the cluster what it alone can know: that its disk is nearly full, that its own state is damaged, or that
-//! its clock was set to something that is far from the mesh's time. The leader measures clocks too, but by a clock that has
-//! run past the end of the others' certificates a node refuses them, and cannot be asked any more.
+//! Reports problems that only the node itself can detect: low disk space, a corrupt state, or a wall clock jump away
+//! from mesh time. The leader also measures clocks. But a node whose clock is past the other certificates' expiry
+//! refuses their connections, and cannot be measured.
 
 use std::time::Duration;
 
@@ -13,20 +13,20 @@ use crate::{
     controller::{Controller, Node, Pass},
 };
 
-/// A wall clock that jumps by more than this was not just corrected: no limit for alarms is as wide.
+/// A larger wall clock jump is not a routine correction. No alarm limit is this wide.
 const JUMP_MS: i64 = 600_000;
 
-/// Raises this node's own alarms, and takes them down.
+/// Raises and clears this node's own alarms.
 #[derive(Default)]
 pub(crate) struct Standing {
-    /// How far the wall clock was ahead of the monotonic one, in ms.
+    /// The last offset of the wall clock from the monotonic clock, in ms.
     ahead_ms: Option<i64>,
 }
 
 impl Standing {
-    /// Raises `CLOCK` where the clock has jumped away from the mesh's time. The leader takes it down, once it measures that
-    /// the clock is right.
-    async fn look_at_clock(&mut self, node: &Node) -> Result<(), Error> {
+    /// Raises `CLOCK` if the wall clock has jumped away from mesh time. The leader clears it once it measures a correct
+    /// clock.
+    async fn check_clock(&mut self, node: &Node) -> Result<(), Error> {
         let (wall_ms, own) = (node.clock.wall_ms(), node.handle.node());
         let monotonic_ms = u64::try_from(node.clock.monotonic().as_millis()).unwrap_or(u64::MAX);
         let ahead_ms = wall_ms.cast_signed().saturating_sub(monotonic_ms.cast_signed());
@@ -38,7 +38,7 @@ impl Standing {
                 "its clock has jumped {} {way}, by its own monotonic clock",
                 spell_ms(jump_ms.unsigned_abs())
             );
-            // Tried again while the cluster does not take it.
+            // On failure the offset is not updated, so the next pass retries.
             raise(node, own, AlarmKind::Clock, detail).await?;
         }
         self.ahead_ms = Some(ahead_ms);
@@ -46,7 +46,7 @@ impl Standing {
     }
 }
 
-/// Whether a wall clock that has jumped to `wall_ms` is far off now, and was nearer to the mesh's time before.
+/// Returns true if a large jump to `wall_ms` moved the wall clock further from mesh time.
 fn jumped_away(jump_ms: i64, wall_ms: u64, mesh_ms: u64) -> bool {
     let before_ms = wall_ms.saturating_add_signed(jump_ms.saturating_neg());
     jump_ms.saturating_abs() > JUMP_MS && wall_ms.abs_diff(mesh_ms) > before_ms.abs_diff(mesh_ms)
@@ -70,7 +70,7 @@ impl Controller for Standing {
         if node.handle.view().state().cluster.is_removed(own) {
             return Ok(Pass::Idle);
         }
-        self.look_at_clock(node).await?;
+        self.check_clock(node).await?;
         let health = node.handle.health();
         if let Some(detail) = health.corrupt() {
             raise(node, own, AlarmKind::Corrupt, detail).await?;
@@ -97,14 +97,14 @@ mod tests {
     const YEAR_MS: i64 = 365 * 86_400_000;
 
     #[test]
-    fn a_clock_that_jumps_away_is_told_from_one_that_is_set_right() {
+    fn clock_jump_away_is_distinguished_from_correction() {
         let jumps = |jump_ms, to_ms: i64| jumped_away(jump_ms, MESH_MS.saturating_add_signed(to_ms), MESH_MS);
         assert!(jumps(YEAR_MS, YEAR_MS) && jumps(-YEAR_MS, -YEAR_MS));
         assert!(!jumps(-YEAR_MS, 0) && !jumps(YEAR_MS, 0));
         assert!(!jumps(0, 0) && !jumps(0, YEAR_MS));
-        // From wrong to wrong: further off counts.
+        // If the clock was already wrong, only a jump further away counts.
         assert!(jumps(2 * YEAR_MS, YEAR_MS + 1) && !jumps(2 * YEAR_MS, YEAR_MS - 1));
-        // What a correction or a pause of the machine does.
+        // Smaller jumps come from corrections or machine pauses.
         assert!(!jumps(JUMP_MS, JUMP_MS) && jumps(JUMP_MS + 1, JUMP_MS + 1));
     }
 }

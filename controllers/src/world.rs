@@ -1,4 +1,4 @@
-//! A mesh in memory, for tests of what loops find to do in it.
+//! An in-memory mesh for testing the controllers' plans.
 
 use statemachine::{
     Answer, ClusterId, Command, Conditions, CreateNamespace, Entry, FEATURE_LEVEL, InitMesh, MeshId, MeshState,
@@ -6,23 +6,23 @@ use statemachine::{
     record::{Attributes, NamespacePolicy, NamespaceSpec, PeerSpec, Settings, StrategyKind},
 };
 
-/// When the mesh began.
+/// The mesh's start time.
 const START_MS: u64 = 1_700_000_000_000;
 
 /// A mesh without nodes.
 pub(crate) struct World(State);
 
-/// The peer of a number.
+/// Returns the id of peer `n`.
 pub(crate) fn peer(n: u8) -> PeerId {
     PeerId::new(&format!("p{n}")).expect("an id")
 }
 
-/// The namespace of a number.
+/// Returns the id of namespace `n`.
 pub(crate) fn namespace(n: u8) -> NamespaceId {
     NamespaceId::new(&format!("n{n}")).expect("an id")
 }
 
-/// What is said of a namespace.
+/// Returns a namespace spec.
 pub(crate) fn spec(shards: u32, replicas: u32) -> NamespaceSpec {
     NamespaceSpec {
         strategy: StrategyKind::Rendezvous,
@@ -35,7 +35,7 @@ pub(crate) fn spec(shards: u32, replicas: u32) -> NamespaceSpec {
 }
 
 impl World {
-    /// With so many peers.
+    /// Creates a mesh with this many peers.
     pub fn of(peers: u8) -> Self {
         let mut world = Self(State::default());
         let init = InitMesh {
@@ -52,12 +52,12 @@ impl World {
         world
     }
 
-    /// The mesh as it is.
+    /// Returns the current mesh state.
     pub fn mesh(&self) -> &MeshState {
         &self.0.mesh
     }
 
-    /// Whether a command is applied.
+    /// Runs a command, and returns true if it was applied.
     pub fn run(&mut self, command: Command) -> bool {
         let stamp = Stamp {
             mesh_time_ms: START_MS,
@@ -75,7 +75,7 @@ impl World {
         }
     }
 
-    /// One peer more.
+    /// Registers peer `n`.
     pub fn register(&mut self, n: u8) {
         let spec = PeerSpec {
             cluster: ClusterId::new("c1").expect("an id"),
@@ -90,7 +90,7 @@ impl World {
         assert!(self.run(RegisterPeer { id: peer(n), spec }.into()));
     }
 
-    /// Begins to make a namespace.
+    /// Starts creating a namespace.
     pub fn create(&mut self, n: u8, shards: u32, replicas: u32) {
         let (id, spec) = (namespace(n), spec(shards, replicas));
         let create = CreateNamespace { id, spec }.into();

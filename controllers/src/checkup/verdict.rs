@@ -1,35 +1,35 @@
-//! What follows from the answers to a checkup. Pure.
+//! Evaluates checkup responses. Pure.
 
 use std::collections::BTreeMap;
 
 use statemachine::{Hash, NodeId};
 
-/// What one member answered.
+/// One member's checkup response.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Answer {
+pub(crate) struct MemberReport {
     pub node: NodeId,
     pub voter: bool,
-    /// Its digest at the revision that all were asked about; absent where it did not know it.
+    /// Its digest at the requested revision, if it has one.
     pub digest: Option<Hash>,
-    /// How far its clock is ahead of the leader's, in ms.
+    /// Its clock offset from the leader, in ms. Positive if it is ahead.
     pub offset_ms: i64,
-    /// By how much that may be wrong.
+    /// Maximum error of the offset.
     pub uncertainty_ms: u64,
 }
 
-/// How the digests compare.
+/// The result of comparing digests.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Digests {
-    /// Those that are known are the same, or too few are known to say.
+    /// All reported digests are equal, or fewer than two were reported.
     Same,
-    /// A majority of the voters agrees, and these do not agree with it.
+    /// A majority of the voters agrees, and these nodes differ from it.
     Odd { nodes: Vec<(NodeId, Hash)>, majority: Hash },
     /// They differ, and no majority of the voters agrees.
     Divided(Vec<(NodeId, Hash)>),
 }
 
-/// Compares digests at one revision. `voters`: how many there are, those that did not answer included.
-pub(crate) fn digests(answers: &[Answer], voters: usize) -> Digests {
+/// Compares digests at one revision. `voters` counts all voters, including those that did not respond.
+pub(crate) fn digests(answers: &[MemberReport], voters: usize) -> Digests {
     let known = || answers.iter().filter_map(|answer| Some((answer, answer.digest?)));
     let mut votes: BTreeMap<Hash, usize> = BTreeMap::new();
     for (answer, digest) in known() {
@@ -55,26 +55,27 @@ pub(crate) fn digests(answers: &[Answer], voters: usize) -> Digests {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Offset {
     pub node: NodeId,
-    /// How far it is ahead of the median of the voters' clocks, in ms.
+    /// Its offset from the median of the voters' clocks, in ms. Positive if it is ahead.
     pub offset_ms: i64,
-    /// By how much that may be wrong.
+    /// Maximum error of the offset.
     pub uncertainty_ms: u64,
 }
 
 impl Offset {
-    /// Whether it is certainly further off than this.
+    /// Returns true if the offset exceeds the limit even after allowing for the error.
     pub fn is_over(&self, limit_ms: u64) -> bool {
         self.offset_ms.unsigned_abs() > limit_ms.saturating_add(self.uncertainty_ms)
     }
 
-    /// Whether it is certainly, and clearly, nearer than this: an alarm does not come and go with every measurement.
+    /// Returns true if the offset plus its error is at most 80 % of the limit. The margin keeps the alarm from
+    /// flapping.
     pub fn is_back(&self, limit_ms: u64) -> bool {
         self.offset_ms.unsigned_abs().saturating_add(self.uncertainty_ms) <= limit_ms - limit_ms / 5
     }
 }
 
-/// Every clock against the median of the voters'. One clock that is off moves the median little, however far it is off.
-pub(crate) fn clocks(answers: &[Answer]) -> Vec<Offset> {
+/// Compares every clock with the median of the voters' clocks. One outlier barely moves the median.
+pub(crate) fn clocks(answers: &[MemberReport]) -> Vec<Offset> {
     let mut voters: Vec<i64> = answers.iter().filter(|a| a.voter).map(|a| a.offset_ms).collect();
     voters.sort_unstable();
     let middle = voters.len() / 2;
@@ -85,7 +86,7 @@ pub(crate) fn clocks(answers: &[Answer]) -> Vec<Offset> {
         (Some(low), Some(high)) => low.midpoint(*high),
         _ => return Vec::new(),
     };
-    let offset = |answer: &Answer| Offset {
+    let offset = |answer: &MemberReport| Offset {
         node: answer.node,
         offset_ms: answer.offset_ms.saturating_sub(median),
         uncertainty_ms: answer.uncertainty_ms,
@@ -101,8 +102,8 @@ mod tests {
     const B: Hash = Hash([2; 32]);
     const C: Hash = Hash([3; 32]);
 
-    fn answer(node: u64, voter: bool, digest: Option<Hash>, offset_ms: i64) -> Answer {
-        Answer {
+    fn answer(node: u64, voter: bool, digest: Option<Hash>, offset_ms: i64) -> MemberReport {
+        MemberReport {
             node: NodeId(node),
             voter,
             digest,
@@ -120,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn the_minority_is_odd() {
+    fn nodes_that_differ_from_majority_are_reported() {
         let v = |digest| (true, Some(digest));
         assert_eq!(compare(&[v(A), v(A), v(A)], 3), Digests::Same);
         assert_eq!(compare(&[v(A), (true, None), v(A)], 3), Digests::Same);
@@ -130,9 +131,9 @@ mod tests {
             majority,
         };
         assert_eq!(compare(&[v(A), v(B), v(A)], 3), odd(2, B, A));
-        // The one that asks may be the odd one.
+        // The leader itself may be in the minority.
         assert_eq!(compare(&[v(A), v(B), v(B)], 3), odd(1, A, B));
-        // A learner is judged and does not count.
+        // A learner is checked but does not count towards the majority.
         assert_eq!(
             compare(&[v(A), v(A), (false, Some(B)), (false, Some(A))], 3),
             odd(3, B, A)
@@ -142,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_majority_nobody_is_right() {
+    fn digests_without_majority_are_divided() {
         let v = |digest| (true, Some(digest));
         let divided =
             |answers: &[(bool, Option<Hash>)], voters| matches!(compare(answers, voters), Digests::Divided(_));
@@ -157,9 +158,9 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_is_off_is_told_from_those_that_are_right() {
+    fn only_the_skewed_clock_exceeds_the_limit() {
         let year = 365 * 86_400_000;
-        // The leader is a year ahead: to it, all others are a year behind.
+        // The leader is a year ahead, so it measures all others as a year behind.
         let seen = clocks(&[
             answer(1, true, None, 0),
             answer(2, true, None, -year),
@@ -169,7 +170,7 @@ mod tests {
             seen.iter().map(|o| o.is_over(1_000)).collect::<Vec<_>>(),
             [true, false, false]
         );
-        // A learner's clock is judged and does not count.
+        // A learner's clock is checked but does not affect the median.
         let seen = clocks(&[
             answer(1, true, None, 0),
             answer(2, true, None, 40),
@@ -180,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_uncertain_is_neither_over_nor_back() {
+    fn uncertain_offset_neither_raises_nor_clears_alarm() {
         let at = |offset_ms| Offset {
             node: NodeId(1),
             offset_ms,

@@ -334,7 +334,7 @@ async fn retention_compacts_up_to_a_hold_and_further_once_it_ends() {
     assert!(fixture.mesh().floor() > held);
 }
 
-/// A loop that proposes nothing, and notes when it has seen which peer count.
+/// A controller that proposes nothing, and records the peer count and time of each pass.
 struct Observer(Arc<Mutex<Vec<(Instant, u64)>>>);
 
 impl Controller for Observer {

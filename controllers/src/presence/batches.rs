@@ -12,37 +12,37 @@ use statemachine::{
 };
 use tokio::time::Instant;
 
-/// The most peers of one command, so that applying it takes a few milliseconds at the most.
+/// Maximum number of peers per command, so that applying it takes at most a few milliseconds.
 const BATCH_MAX: usize = 250;
-/// The most bytes of records in one command, each counted as often as history has it: before and after. Far below what a
-/// command may change, and above twice the largest record, so that one always fits.
+/// Maximum record bytes per command. Each record counts twice, because history stores it before and after. The limit is
+/// far below a command's maximum, and above twice the largest record, so one record always fits.
 const BATCH_BYTES_MAX: usize = 256 * 1024;
-/// How long a peer of whom nothing could be recorded is left out, the first time; it doubles each time after that.
+/// Initial backoff for a peer whose transition was rejected. Doubles with each rejection.
 const PAUSE: Duration = Duration::from_secs(1);
-/// How long at the most.
+/// Maximum backoff.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// Which peer, how it was seen, and how it is.
-pub(super) type Seen = (PeerId, Health, Health);
+/// A peer, its old health and its new health.
+pub(super) type Transition = (PeerId, Health, Health);
 
 /// Backoff for peers whose health transition was refused, so that they do not delay other peers.
 /// A command is refused as a whole, so its batch shrinks until one peer is left.
 #[derive(Debug)]
-pub(super) struct Refused {
+pub(super) struct RejectionBackoff {
     peers: BTreeMap<PeerId, Pause>,
-    /// The most peers of the next command.
+    /// Maximum number of peers in the next command.
     pub(super) most: usize,
 }
 
-/// For how long a peer is left out.
+/// One peer's backoff.
 #[derive(Debug, Clone, Copy)]
 struct Pause {
     until: Instant,
-    /// How often it was refused in a row.
+    /// Number of consecutive rejections.
     times: u32,
 }
 
-impl Default for Refused {
+impl Default for RejectionBackoff {
     fn default() -> Self {
         Self {
             peers: BTreeMap::new(),
@@ -51,16 +51,16 @@ impl Default for Refused {
     }
 }
 
-impl Refused {
+impl RejectionBackoff {
     /// Removes peers that are in backoff from `seen`. Forgets peers that are no longer in `seen`.
-    pub(super) fn leave_out(&mut self, seen: &mut Vec<Seen>, now: Instant) {
+    pub(super) fn leave_out(&mut self, seen: &mut Vec<Transition>, now: Instant) {
         let found: BTreeSet<&PeerId> = seen.iter().map(|(peer, ..)| peer).collect();
         self.peers.retain(|peer, _| found.contains(peer));
         seen.retain(|(peer, ..)| self.peers.get(peer).is_none_or(|pause| pause.until <= now));
     }
 
-    /// Takes note of what became of a command. Answers how many of its peers, from the first on, the next one goes without.
-    pub(super) fn note(&mut self, proposed: &[Seen], recorded: bool, now: Instant) -> usize {
+    /// Records a command's outcome. Returns the number of its leading peers that the next command must skip.
+    pub(super) fn note(&mut self, proposed: &[Transition], recorded: bool, now: Instant) -> usize {
         match proposed {
             _ if recorded => self.most = self.most.saturating_mul(2).min(BATCH_MAX),
             [(peer, ..)] => self.set_aside(peer, now),
@@ -83,8 +83,8 @@ impl Refused {
     }
 }
 
-/// How many of these make the next command, of `most` at the most: one at least, if there is one.
-pub(super) fn batch(seen: &[Seen], most: usize, bytes_of: impl Fn(&PeerId) -> usize) -> usize {
+/// Returns the number of transitions for the next command: at most `most`, and at least one unless `seen` is empty.
+pub(super) fn batch(seen: &[Transition], most: usize, bytes_of: impl Fn(&PeerId) -> usize) -> usize {
     let mut bytes = 0_usize;
     let fits = seen.iter().take(most).take_while(|(peer, ..)| {
         bytes = bytes.saturating_add(bytes_of(peer).saturating_mul(2));
@@ -93,7 +93,7 @@ pub(super) fn batch(seen: &[Seen], most: usize, bytes_of: impl Fn(&PeerId) -> us
     fits.count().max(1).min(seen.len())
 }
 
-/// How large a peer's record is in history.
+/// Returns the encoded size of a peer's record.
 pub(super) fn record_bytes(mesh: &MeshState, peer: &PeerId) -> usize {
     mesh.peer(peer).map_or(0, |peer| {
         Record::Peer(Arc::new(peer.clone())).encode(mesh.feature_level()).len()
@@ -110,7 +110,7 @@ mod tests {
         PeerId::new(&format!("p{number}")).unwrap()
     }
 
-    fn seen(count: usize) -> Vec<Seen> {
+    fn seen(count: usize) -> Vec<Transition> {
         let of = |number| (id(number), Health::Alive, Health::Suspect);
         (0..count).map(of).collect()
     }
@@ -120,9 +120,9 @@ mod tests {
         assert_eq!(batch(&seen(1_000), BATCH_MAX, |_| 100), BATCH_MAX);
         assert_eq!(batch(&seen(3), BATCH_MAX, |_| 100), 3);
         assert_eq!(batch(&[], BATCH_MAX, |_| 100), 0);
-        // Counted twice, as history has it.
+        // Each record counts twice.
         assert_eq!(batch(&seen(1_000), BATCH_MAX, |_| BATCH_BYTES_MAX / 8), 4);
-        // One always goes, and none is left behind by those before it.
+        // A batch always holds at least one peer, so all peers are eventually sent.
         assert_eq!(batch(&seen(1_000), BATCH_MAX, |_| BATCH_BYTES_MAX), 1);
         let all = seen(1_000);
         let (mut rest, mut commands) = (all.as_slice(), 0);
@@ -135,8 +135,8 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_command_costs_only_the_peer_that_it_is_refused_for() {
-        let (mut refused, now) = (Refused::default(), Instant::now());
+    fn rejected_command_delays_only_the_offending_peer() {
+        let (mut refused, now) = (RejectionBackoff::default(), Instant::now());
         let (all, odd) = (seen(1_000), id(700));
         let (mut rest, mut commands, mut recorded) = (all.as_slice(), 0, 0);
         while !rest.is_empty() {
@@ -150,15 +150,15 @@ mod tests {
         }
         assert_eq!(recorded, 999);
         assert_eq!(refused.peers.keys().collect::<Vec<_>>(), [&odd]);
-        assert_eq!(refused.most, BATCH_MAX, "as many as ever go again");
+        assert_eq!(refused.most, BATCH_MAX, "the batch size recovers");
     }
 
     #[test]
-    fn who_is_refused_is_left_out_for_longer_each_time_and_holds_up_nobody() {
-        let mut refused = Refused::default();
+    fn rejected_peer_backs_off_exponentially_without_blocking_others() {
+        let mut refused = RejectionBackoff::default();
         let mut now = Instant::now();
         let alone = |number| [(id(number), Health::Alive, Health::Suspect)];
-        let left = |refused: &mut Refused, now| {
+        let left = |refused: &mut RejectionBackoff, now| {
             let mut all = seen(3);
             refused.leave_out(&mut all, now);
             all.len()
@@ -175,11 +175,11 @@ mod tests {
         let expected: Vec<Duration> = [1, 2, 4, 8, 16, 30, 30].map(Duration::from_secs).into();
         assert_eq!(pauses[..7], expected);
         assert_eq!(pauses.last(), Some(&PAUSE_MAX));
-        // Another one waits for itself alone.
+        // Each peer has its own backoff.
         assert_eq!(refused.note(&alone(2), false, now), 1);
         assert_eq!(refused.peers[&id(2)].until, now + PAUSE);
         assert_eq!(left(&mut refused, now), 2);
-        // It went well, so that nothing of it was left to be recorded: the next time it is a second again.
+        // The backoff resets once the peer has no pending transition.
         refused.leave_out(&mut Vec::new(), now);
         refused.note(&alone(1), false, now);
         assert_eq!(refused.peers[&id(1)].until, now + PAUSE);

@@ -1,4 +1,4 @@
-//! How long leases may be that are out: leaders before gave them by the settings of their time.
+//! Bounds the length of outstanding leases, which earlier leaders may have granted under older settings.
 
 use raft::{Error, View};
 use statemachine::{
@@ -6,19 +6,19 @@ use statemachine::{
     record::{Config, Kind, Record, Settings, definition},
 };
 
-/// The most changes of the settings that are looked at for a lease that was longer.
+/// Maximum number of settings changes searched for a longer lease.
 const CHANGES_MAX: usize = 64;
 
-/// The longest lease that may still be good, looked up again only when that may have changed.
+/// Cache of the longest lease that may still be valid.
 #[derive(Debug, Default)]
 pub(super) struct Leases {
-    /// For which version of the settings, and until when in mesh time, the rest is good.
+    /// The settings version for which the cached value is valid, and its expiry in mesh time.
     good_for: Option<(u64, u64)>,
     longest_ms: u64,
 }
 
 impl Leases {
-    /// In ms.
+    /// Returns the longest lease that may still be valid, in ms.
     ///
     /// # Errors
     /// History could not be read.
@@ -30,7 +30,7 @@ impl Leases {
             let since_ms = now_ms.saturating_sub(looked_back_ms(most_ms, mesh.settings().presence_drift_ms));
             self.longest_ms = longest_since(view, since_ms, most_ms)?;
             let now_in_force = self.longest_ms == mesh.settings().presence_lease_ms;
-            // A longer one of before is looked at again, until it is too old to matter.
+            // An older, longer lease is rechecked every second until it is too old to matter.
             let until_ms = if now_in_force {
                 u64::MAX
             } else {
@@ -42,8 +42,8 @@ impl Leases {
     }
 }
 
-/// How far back a change of the settings matters: twice as long as a lease by them may be good. Mesh time may run ahead of the
-/// peers' clocks, which may drift, and the terms of before are in force until the leader looks again.
+/// Returns how far back a settings change matters: twice the maximum validity of a lease. Mesh time may run ahead of
+/// the peers' drifting clocks, and old terms apply until the leader's next pass.
 fn looked_back_ms(most_ms: u64, drift_ms: u64) -> u64 {
     most_ms.saturating_add(drift_ms).saturating_mul(2)
 }
@@ -67,7 +67,7 @@ impl Forked {
         if let Some((_, at_ms)) = self.known.filter(|(of, _)| *of == last.id) {
             return Ok(at_ms);
         }
-        // The first of its own is what it began with.
+        // The timeline starts with the first revision after the fork.
         let first = Revision(last.fork.0.saturating_add(1));
         let at_ms = if first < View::oldest(view) {
             None
@@ -79,23 +79,23 @@ impl Forked {
     }
 }
 
-/// What is asked of the settings and of their past.
-trait Past {
-    /// The lease that is in force now, in ms.
+/// Read access to the settings and their history.
+trait SettingsHistory {
+    /// Returns the current lease length, in ms.
     fn lease_ms(&self) -> u64;
-    /// The revision that last changed the settings; none where they were never set.
+    /// Returns the revision that last changed the settings, or `None` if they were never set.
     fn last_change(&self) -> Option<Revision>;
-    /// The revisions before one that changed the settings, newest first, at most [`CHANGES_MAX`], as far as they are kept.
+    /// Returns up to [`CHANGES_MAX`] retained revisions before `revision` that changed the settings, newest first.
     fn changes_before(&self, revision: Revision) -> Result<Vec<Revision>, Error>;
-    /// The oldest revision that is kept.
+    /// Returns the oldest retained revision.
     fn oldest(&self) -> Revision;
-    /// When a revision was, in ms of mesh time; none where it is not kept.
+    /// Returns a revision's mesh time in ms, or `None` if it is compacted.
     fn time_ms(&self, revision: Revision) -> Result<Option<u64>, Error>;
-    /// The lease that was in force after a revision, in ms; none where that is not kept.
+    /// Returns the lease length after a revision in ms, or `None` if it is compacted.
     fn lease_ms_at(&self, revision: Revision) -> Result<Option<u64>, Error>;
 }
 
-impl Past for View {
+impl SettingsHistory for View {
     fn lease_ms(&self) -> u64 {
         self.state().mesh.settings().presence_lease_ms
     }
@@ -128,8 +128,8 @@ impl Past for View {
     }
 }
 
-/// The longest lease that was in force at any time since `since_ms`; `most_ms` where that cannot be told.
-fn longest_since(past: &impl Past, since_ms: u64, most_ms: u64) -> Result<u64, Error> {
+/// Returns the longest lease length in force since `since_ms`, or `most_ms` if history cannot determine it.
+fn longest_since(past: &impl SettingsHistory, since_ms: u64, most_ms: u64) -> Result<u64, Error> {
     let mut longest_ms = past.lease_ms();
     let Some(last) = past.last_change() else {
         return Ok(longest_ms);
@@ -147,7 +147,7 @@ fn longest_since(past: &impl Past, since_ms: u64, most_ms: u64) -> Result<u64, E
         }
         let before = revision.0.saturating_sub(1);
         if before == 0 {
-            // The mesh began with these settings: there were no others before.
+            // The mesh was created with these settings.
             return Ok(longest_ms);
         }
         let Some(lease_ms) = past.lease_ms_at(Revision(before))? else {
@@ -155,7 +155,7 @@ fn longest_since(past: &impl Past, since_ms: u64, most_ms: u64) -> Result<u64, E
         };
         longest_ms = longest_ms.max(lease_ms);
     }
-    // What changed before the oldest revision that is kept is not known. It matters if that is not long ago.
+    // Changes before the oldest retained revision are unknown. They matter if that revision is recent.
     let all = oldest.0 <= 1 || past.time_ms(oldest)?.is_some_and(|oldest_ms| oldest_ms < since_ms);
     Ok(if all && !more { longest_ms } else { most_ms })
 }
@@ -167,10 +167,10 @@ mod tests {
     use super::*;
 
     const MOST_MS: u64 = 60_000;
-    /// From one revision to the next.
+    /// Mesh time between two revisions.
     const STEP_MS: u64 = 1_000;
 
-    /// Settings that changed at these revisions, with the lease from then on. Revision `n` was at `n` seconds.
+    /// Settings changes as revision and new lease length. Revision `n` happened at `n` seconds.
     struct Changes {
         changes: Vec<(u64, u64)>,
         oldest: u64,
@@ -183,7 +183,7 @@ mod tests {
         }
     }
 
-    impl Past for Changes {
+    impl SettingsHistory for Changes {
         fn lease_ms(&self) -> u64 {
             self.changes.last().map_or(10_000, |(_, lease_ms)| *lease_ms)
         }
@@ -228,18 +228,18 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_of_several_counts_for_as_long_as_it_may_be_out() {
+    fn longest_past_lease_counts_while_it_may_be_outstanding() {
         let several = Changes {
             changes: vec![(1, 20_000), (30, 5_000), (40, 15_000), (50, 3_000)],
             oldest: 1,
         };
-        // Each is out until the next takes its place.
+        // Each lease length applies until the next change.
         assert_eq!(several.since(20), 20_000);
         assert_eq!(several.since(30), 20_000);
         assert_eq!(several.since(31), 15_000);
         assert_eq!(several.since(50), 15_000);
         assert_eq!(several.since(51), 3_000);
-        // A longer one of today is the longest.
+        // The current lease counts if it is the longest.
         let longer = Changes {
             changes: vec![(1, 5_000), (30, 2_000), (40, 30_000)],
             oldest: 1,
@@ -248,27 +248,27 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_longer_kept_counts_as_the_longest_there_may_be() {
+    fn compacted_history_assumes_maximum_lease() {
         let changes = vec![(1, 20_000), (30, 5_000), (50, 3_000)];
-        // The change before the last is gone, and it may have been a moment ago.
+        // The previous change is compacted, and may have been recent.
         let cut = |oldest| Changes {
             changes: changes.clone(),
             oldest,
         };
         assert_eq!(cut(40).since(20), MOST_MS);
         assert_eq!(cut(40).since(40), MOST_MS);
-        // It was before the oldest that is kept, which is long ago.
+        // It precedes the oldest retained revision, which is too old to matter.
         assert_eq!(cut(40).since(41), 5_000);
-        // The last itself is gone.
+        // The last change itself is compacted.
         assert_eq!(cut(60).since(50), MOST_MS);
         assert_eq!(cut(60).since(61), 3_000);
-        // The oldest that is kept is a change: what was before it is not known.
+        // The oldest retained revision is a change, so the value before it is unknown.
         assert_eq!(cut(50).since(45), MOST_MS);
         assert_eq!(cut(50).since(51), 3_000);
     }
 
     #[test]
-    fn more_changes_than_are_looked_at_count_as_the_longest_there_may_be() {
+    fn too_many_changes_assume_maximum_lease() {
         let restless = |count: u64| Changes {
             changes: (1..=count).map(|revision| (revision, 5_000)).collect(),
             oldest: 1,
