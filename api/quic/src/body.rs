@@ -1,4 +1,4 @@
-//! Bodies that come in.
+//! Incoming message bodies.
 
 use std::{
     any::Any,
@@ -14,14 +14,14 @@ use http_body::{Frame, SizeHint};
 
 use crate::{Error, RecvStream};
 
-/// The body of a request or an answer: its data, then its trailers. Ends without an error only if all of it has come.
-/// Dropped before its end, the other side is told to stop.
+/// A request or response body: data, then trailers. It ends without an error only if it is complete. Dropping it early
+/// tells the peer to stop sending.
 pub struct Body<B = Bytes> {
     stream: Stream<B>,
-    at: At,
+    at: ReadPhase,
     declared: Option<u64>,
     got: u64,
-    /// What has to live as long as the body.
+    /// Resources that must outlive the body.
     _with: Option<Arc<dyn Any + Send + Sync>>,
 }
 
@@ -32,27 +32,27 @@ enum Stream<B> {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum At {
+enum ReadPhase {
     Data,
     Trailers,
     End,
 }
 
 impl<B: Buf> Body<B> {
-    /// The body of a request that a server got with these headers.
+    /// Wraps the body of a request that a server received with these headers.
     #[must_use]
     pub fn of_request(stream: h3::server::RequestStream<RecvStream, B>, headers: &HeaderMap) -> Self {
         Self {
             stream: Stream::Server(stream),
-            at: At::Data,
+            at: ReadPhase::Data,
             declared: declared(headers),
             got: 0,
             _with: None,
         }
     }
 
-    /// The body of an answer that a client got with these headers, and what it needs to go on. `bodiless`: the answer
-    /// has none, whatever length it states (RFC 9110 §6.4.1).
+    /// Wraps the body of a response that a client received with these headers. `with` is kept alive as long as the
+    /// body. `bodiless` means that the response has no body, regardless of its stated length (RFC 9110 §6.4.1).
     #[must_use]
     pub fn of_answer(
         stream: h3::client::RequestStream<RecvStream, B>,
@@ -62,7 +62,7 @@ impl<B: Buf> Body<B> {
     ) -> Self {
         Self {
             stream: Stream::Client(stream),
-            at: At::Data,
+            at: ReadPhase::Data,
             declared: if bodiless { None } else { declared(headers) },
             got: 0,
             _with: Some(with),
@@ -70,7 +70,7 @@ impl<B: Buf> Body<B> {
     }
 
     fn poll_data(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, StreamError>> {
-        // Copies nothing: what `h3` hands over is `Bytes`, though it does not say so.
+        // Does not copy: `h3` returns `Bytes` behind an opaque type.
         match &mut self.stream {
             Stream::Server(stream) => stream
                 .poll_recv_data(cx)
@@ -88,7 +88,7 @@ impl<B: Buf> Body<B> {
         }
     }
 
-    /// Whether as much came as was declared, so far (`over`: in all).
+    /// Checks the received length against `content-length`. `over` is true at the end of the body.
     fn check_length(&self, over: bool) -> Result<(), Error> {
         match self.declared {
             Some(declared) if self.got > declared || (over && self.got < declared) => Err(Error::Length {
@@ -100,17 +100,17 @@ impl<B: Buf> Body<B> {
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Frame<Bytes>>, Error>> {
-        if self.at == At::Data {
+        if self.at == ReadPhase::Data {
             if let Some(data) = ready!(self.poll_data(cx))? {
                 self.got += data.len() as u64;
                 self.check_length(false)?;
                 return Poll::Ready(Ok(Some(Frame::data(data))));
             }
-            self.at = At::Trailers;
+            self.at = ReadPhase::Trailers;
         }
-        if self.at == At::Trailers {
+        if self.at == ReadPhase::Trailers {
             let trailers = ready!(self.poll_trailers(cx))?;
-            self.at = At::End;
+            self.at = ReadPhase::End;
             self.check_length(true)?;
             return Poll::Ready(Ok(trailers.map(Frame::trailers)));
         }
@@ -122,7 +122,7 @@ fn declared(headers: &HeaderMap) -> Option<u64> {
     headers.get(header::CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
 }
 
-// Nothing in it is pinned, whatever `B` is: there is none of it inside.
+// Nothing is structurally pinned, and no value of `B` is stored.
 impl<B> Unpin for Body<B> {}
 
 impl<B: Buf> http_body::Body for Body<B> {
@@ -132,18 +132,18 @@ impl<B: Buf> http_body::Body for Body<B> {
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
         let polled = ready!(self.poll(cx));
         if polled.is_err() {
-            self.at = At::End;
+            self.at = ReadPhase::End;
         }
         Poll::Ready(polled.transpose())
     }
 
     fn is_end_stream(&self) -> bool {
-        self.at == At::End
+        self.at == ReadPhase::End
     }
 
     fn size_hint(&self) -> SizeHint {
         match (self.at, self.declared) {
-            (At::End, _) => SizeHint::with_exact(0),
+            (ReadPhase::End, _) => SizeHint::with_exact(0),
             (_, Some(declared)) => SizeHint::with_exact(declared.saturating_sub(self.got)),
             (_, None) => SizeHint::default(),
         }

@@ -11,11 +11,11 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::{Body, Connection, Error, Opener, SendStream, Side, error::varint};
 
-/// The largest headers of an answer, and what is held of all answers' headers at once, in bytes.
+/// Maximum bytes of a response's headers, and of all buffered headers together.
 const HEADER_BYTES_MAX: u32 = 256 * 1024;
 
-/// One connection to a server, for any number of requests at once. A clone is the same connection, which closes when
-/// all clones and all bodies of its answers are gone.
+/// A connection to a server, for any number of concurrent requests. Clones share it. It closes once all clones and all
+/// response bodies are dropped.
 #[derive(Clone)]
 pub struct Client(Arc<Inner>);
 
@@ -26,10 +26,10 @@ struct Inner {
 }
 
 impl Client {
-    /// Begins HTTP/3 on a connection whose handshake is done. Has to be called inside a tokio runtime.
+    /// Starts HTTP/3 on a connection that has completed its handshake. Must be called inside a tokio runtime.
     ///
     /// # Errors
-    /// The connection broke off.
+    /// The connection was lost.
     pub async fn new(connection: quinn::Connection) -> Result<Self, Error> {
         let adapted = Connection::new(connection.clone(), Side::Client, HEADER_BYTES_MAX as usize);
         let (mut driver, requests) = h3::client::builder()
@@ -38,7 +38,7 @@ impl Client {
             .build::<_, _, Bytes>(adapted)
             .await?;
         let driver = tokio::spawn(async move {
-            // Ends with the connection, whose end every request sees for itself.
+            // Ends with the connection. Each request reports the error itself.
             let _ = poll_fn(|cx| driver.poll_close(cx)).await;
         });
         Ok(Self(Arc::new(Inner {
@@ -48,18 +48,18 @@ impl Client {
         })))
     }
 
-    /// The connection beneath.
+    /// Returns the underlying QUIC connection.
     #[must_use]
     pub fn connection(&self) -> &quinn::Connection {
         &self.0.connection
     }
 
-    /// Sends a request, whose URI has scheme and authority, and answers when the head of the answer is there. The body is
-    /// sent meanwhile and further on, until it is out or the answer's body is dropped. Whoever drops the future, or the
-    /// answer's body before its end, breaks the request off.
+    /// Sends a request, whose URI must have a scheme and an authority. Returns when the response head arrives. The
+    /// request body is sent concurrently, until it is complete or the response body is dropped. Dropping the future, or
+    /// an unfinished response body, cancels the request.
     ///
     /// # Errors
-    /// No whole head came back. [`Error::Closing`]: the server has not looked at the request.
+    /// No complete response head arrived. [`Error::Closing`] means that the server did not process the request.
     pub async fn send<B>(&self, request: Request<B>) -> Result<Response<Body>, Error>
     where
         B: HttpBody<Data = Bytes> + Send + 'static,
@@ -93,7 +93,7 @@ impl Client {
     }
 }
 
-/// Sends a body. If it fails, or the server wants no more of it, the stream is dropped unfinished, which is what says so.
+/// Sends a body. If it fails, or the server stops it, the stream is dropped unfinished, which resets it.
 async fn upload<B>(mut send: h3::client::RequestStream<SendStream<Bytes>, Bytes>, body: B)
 where
     B: HttpBody<Data = Bytes>,

@@ -1,4 +1,4 @@
-//! QUIC's settings, from TLS configurations and limits.
+//! Builds QUIC settings from TLS configurations and limits.
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -9,29 +9,29 @@ use quinn::{
 
 use crate::{ALPN, Error};
 
-/// Unidirectional streams that the other side may have open: HTTP/3 needs three (RFC 9114 §6.2), and some send one of
-/// no meaning for practice.
+/// Maximum number of unidirectional streams that the peer may open. HTTP/3 needs three (RFC 9114 §6.2), and some peers
+/// add a grease stream.
 const UNIDIRECTIONAL_MAX: u32 = 8;
 
-/// What one connection may take.
+/// Limits of one connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Transport {
-    /// Requests that the other side may have under way at once; 0 on a client's side.
+    /// Maximum number of concurrent requests from the peer. 0 on a client.
     pub requests_max: u32,
-    /// What the other side may send on one stream before it is read, in bytes.
+    /// Receive window of one stream, in bytes.
     pub stream_window_bytes: u32,
-    /// The same, on all streams together.
+    /// Receive window of the whole connection, in bytes.
     pub connection_window_bytes: u32,
-    /// What is kept of what was sent until it is acknowledged, in bytes on all streams together.
+    /// Maximum unacknowledged bytes buffered for sending, over all streams.
     pub send_window_bytes: u64,
-    /// How long nothing may be heard of the other side.
+    /// Idle timeout.
     pub silence_max: Duration,
-    /// How often it is asked for a sign of life while nothing else is said; none: never.
+    /// Keep-alive interval on an idle connection. `None` disables pings.
     pub ping_interval: Option<Duration>,
 }
 
 impl Default for Transport {
-    /// Fit for a client.
+    /// Returns settings for a client.
     fn default() -> Self {
         Self {
             requests_max: 0,
@@ -56,20 +56,20 @@ impl Transport {
             .send_window(self.send_window_bytes)
             .max_idle_timeout(Some(silence))
             .keep_alive_interval(self.ping_interval)
-            // Nothing here speaks in datagrams.
+            // QUIC datagrams are not used.
             .datagram_receive_buffer_size(None);
         Ok(Arc::new(config))
     }
 }
 
-/// The TLS side of a server, from a configuration for TCP with the same certificates: TLS 1.3 with [`ALPN`].
+/// Derives a server's QUIC TLS configuration from its TCP one: TLS 1.3 with [`ALPN`], and the same certificates.
 ///
 /// # Errors
 /// The configuration has no cipher suite that QUIC needs.
 pub fn server_tls(tls: &rustls::ServerConfig) -> Result<Arc<QuicServerConfig>, Error> {
     let mut tls = tls.clone();
     tls.alpn_protocols = vec![ALPN.to_vec()];
-    // What is sent before the handshake is done can be sent again by anybody.
+    // Disables 0-RTT, because an attacker can replay early data.
     tls.max_early_data_size = 0;
     let tls = QuicServerConfig::try_from(tls).map_err(|error| Error::Config(error.to_string()))?;
     Ok(Arc::new(tls))
@@ -78,7 +78,7 @@ pub fn server_tls(tls: &rustls::ServerConfig) -> Result<Arc<QuicServerConfig>, E
 /// Returns a server's settings. A connection follows a client whose address changes, as after a NAT rebinding (RFC 9000 §9).
 ///
 /// # Errors
-/// `transport.silence_max` is longer than QUIC can say.
+/// `transport.silence_max` exceeds QUIC's maximum.
 pub fn server(tls: Arc<QuicServerConfig>, transport: &Transport) -> Result<quinn::ServerConfig, Error> {
     let mut config = quinn::ServerConfig::with_crypto(tls);
     config.transport_config(transport.build()?);
@@ -86,10 +86,10 @@ pub fn server(tls: Arc<QuicServerConfig>, transport: &Transport) -> Result<quinn
     Ok(config)
 }
 
-/// A client's settings, from a configuration for TCP with the same authorities and certificate.
+/// Derives a client's settings from its TCP TLS configuration, with the same authorities and certificate.
 ///
 /// # Errors
-/// The configuration has no cipher suite that QUIC needs, or `transport.silence_max` is longer than QUIC can say.
+/// The configuration has no cipher suite that QUIC needs, or `transport.silence_max` exceeds QUIC's maximum.
 pub fn client(tls: &rustls::ClientConfig, transport: &Transport) -> Result<quinn::ClientConfig, Error> {
     let mut tls = tls.clone();
     tls.alpn_protocols = vec![ALPN.to_vec()];
@@ -100,8 +100,8 @@ pub fn client(tls: &rustls::ClientConfig, transport: &Transport) -> Result<quinn
     Ok(config)
 }
 
-/// A server's endpoint on a UDP socket that is bound. Has to be called inside a tokio runtime. With the default of
-/// `endpoint`, whoever was connected to an earlier process hears nothing from this one.
+/// Creates a server endpoint on a bound UDP socket. Must be called inside a tokio runtime. With the default `endpoint`
+/// configuration, clients of an earlier process get no stateless reset from this one.
 ///
 /// # Errors
 /// The socket cannot be used.
@@ -113,11 +113,11 @@ pub fn server_endpoint(
     Endpoint::new(endpoint, Some(config), socket, Arc::new(TokioRuntime))
 }
 
-/// A client's endpoint, for servers of the same family of addresses as `server`. Has to be called inside a tokio
-/// runtime. One endpoint carries any number of connections.
+/// Creates a client endpoint for servers in the address family of `server`. Must be called inside a tokio runtime. One
+/// endpoint carries any number of connections.
 ///
 /// # Errors
-/// No socket can be had.
+/// No socket could be opened.
 pub fn client_endpoint(server: SocketAddr) -> io::Result<Endpoint> {
     let any: SocketAddr = match server {
         SocketAddr::V4(_) => ([0u8; 4], 0).into(),

@@ -1,4 +1,4 @@
-//! A connection: quinn's as `h3` wants it.
+//! Adapts a quinn connection to the `h3` traits.
 
 use std::{
     collections::HashMap,
@@ -21,21 +21,21 @@ use parking_lot::Mutex;
 
 use crate::{
     error::{connection_lost, stream_lost, varint},
-    frames::{Frames, Room},
+    frames::{Frames, FrameBudget},
     stream::{BidiStream, RecvStream, SendStream},
 };
 
-/// Which end of a connection this is. Decides what the other is told of streams that are dropped.
+/// The local end of a connection. Determines the error codes sent for dropped streams.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Side {
-    /// Asks.
+    /// Sends requests.
     Client,
-    /// Answers.
+    /// Sends responses.
     Server,
 }
 
 impl Side {
-    /// Of a stream that was to be sent and will not be.
+    /// Returns the code for resetting an unfinished send stream.
     pub(crate) const fn unfinished(self) -> Code {
         match self {
             Self::Client => Code::H3_REQUEST_CANCELLED,
@@ -43,7 +43,8 @@ impl Side {
         }
     }
 
-    /// Of a stream that is not read to its end. An answer may well be whole without the request's body (RFC 9114 §4.1).
+    /// Returns the code for stopping a partly read stream. A response may be complete without the request's body (RFC
+    /// 9114 §4.1).
     pub(crate) const fn unread(self) -> Code {
         match self {
             Self::Client => Code::H3_REQUEST_CANCELLED,
@@ -52,10 +53,11 @@ impl Side {
     }
 }
 
-/// What resolves when the other side does not want the rest of a stream, has received all of it, or is gone.
+/// Resolves when the peer stops a stream, has received all of it, or disconnects.
 pub type Stopped = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// The streams that the other side began, so that whoever answers on one can learn that nobody wants the answer.
+/// Cancellation signals of the streams that the peer opened. A handler uses them to detect that its response is no
+/// longer wanted.
 #[derive(Clone)]
 pub struct Stops(Arc<StopsInner>);
 
@@ -63,7 +65,7 @@ pub struct Stops(Arc<StopsInner>);
 pub(crate) struct StopsInner(Mutex<HashMap<StreamId, Stopped>>);
 
 impl Stops {
-    /// What to wait for beside the work on a stream. Given out once for each stream.
+    /// Takes a stream's cancellation signal. Returns it only once per stream.
     #[must_use]
     pub fn take(&self, stream: StreamId) -> Option<Stopped> {
         self.0.0.lock().remove(&stream)
@@ -89,21 +91,21 @@ pub struct Connection {
     stops: Stops,
 }
 
-/// Begins streams on a connection.
+/// Opens streams on a connection.
 pub struct Opener {
     connection: quinn::Connection,
     side: Side,
-    room: Arc<Room>,
+    budget: Arc<FrameBudget>,
     both: Option<Opening<Pair>>,
     send: Option<Opening<quinn::SendStream>>,
 }
 
 impl Connection {
-    /// Takes a connection over. `head_bytes_max` bounds each frame that is not DATA, and what is held of all those that
-    /// have not come to their end: the memory that the headers of messages can take before they are looked at.
+    /// Wraps a connection. `head_bytes_max` limits each non-DATA frame, and the total of all incomplete ones. That
+    /// bounds the memory of headers before they are parsed.
     #[must_use]
     pub fn new(connection: quinn::Connection, side: Side, head_bytes_max: usize) -> Self {
-        // One allocation each for all streams that come, and what waits for them is not lost between two polls.
+        // Boxed once for all incoming streams, so that the accept future survives between polls.
         let requests = stream::unfold(connection.clone(), |connection| async {
             Some((connection.accept_bi().await, connection))
         });
@@ -117,35 +119,35 @@ impl Connection {
             opener: Opener {
                 connection,
                 side,
-                room: Room::of(head_bytes_max),
+                budget: FrameBudget::of(head_bytes_max),
                 both: None,
                 send: None,
             },
         }
     }
 
-    /// How to learn that streams of this connection are not wanted any more.
+    /// Returns the cancellation signals of this connection's streams.
     #[must_use]
     pub fn stops(&self) -> Stops {
         self.stops.clone()
     }
 }
 
-/// What `accept` brings; its stream never ends by itself.
+/// Converts an item of an accept stream, which never ends by itself.
 fn arrived<T>(next: Option<Result<T, quinn::ConnectionError>>) -> Result<T, ConnectionErrorIncoming> {
     match next {
         Some(Ok(stream)) => Ok(stream),
         Some(Err(error)) => Err(connection_lost(error)),
         None => Err(ConnectionErrorIncoming::InternalError(
-            "nothing more is accepted".into(),
+            "the stream of incoming streams has ended".into(),
         )),
     }
 }
 
-/// A stream's number as `h3` knows it; the same 62 bits.
+/// Converts a stream id to `h3`'s type. Both have 62 bits.
 fn id(stream: quinn::StreamId) -> Result<StreamId, ConnectionErrorIncoming> {
     StreamId::try_from(quinn::VarInt::from(stream).into_inner())
-        .map_err(|_| ConnectionErrorIncoming::InternalError("a stream has a number that there is not".into()))
+        .map_err(|_| ConnectionErrorIncoming::InternalError("a stream id is out of range".into()))
 }
 
 fn opened_id(stream: quinn::StreamId) -> Result<StreamId, StreamErrorIncoming> {
@@ -159,7 +161,7 @@ impl<B: Buf> quic::Connection<B> for Connection {
     fn poll_accept_recv(&mut self, cx: &mut Context<'_>) -> Poll<Result<RecvStream, ConnectionErrorIncoming>> {
         let stream = arrived(ready!(self.unidirectional.poll_next_unpin(cx)))?;
         let id = id(stream.id())?;
-        let frames = Frames::of_unidirectional(&self.opener.room);
+        let frames = Frames::of_unidirectional(&self.opener.budget);
         Poll::Ready(Ok(RecvStream::new(stream, id, self.opener.side, frames)))
     }
 
@@ -168,12 +170,12 @@ impl<B: Buf> quic::Connection<B> for Connection {
         let id = id(send.id())?;
         let stopped = send.stopped();
         let stopped = Box::pin(async move {
-            // Stopped, all received, or connection lost: in each case nobody waits for more.
+            // Stopped, fully received or disconnected: in each case the peer expects no more data.
             let _ = stopped.await;
         });
         self.stops.0.0.lock().insert(id, stopped);
         let send = SendStream::new(send, id, self.opener.side, Some(Arc::clone(&self.stops.0)));
-        let frames = Frames::of_request(&self.opener.room);
+        let frames = Frames::of_request(&self.opener.budget);
         let recv = RecvStream::new(recv, id, self.opener.side, frames);
         Poll::Ready(Ok(BidiStream::new(send, recv)))
     }
@@ -215,7 +217,7 @@ impl<B: Buf> quic::OpenStreams<B> for Opener {
         let (send, recv) = opened.map_err(stream_lost)?;
         let id = opened_id(send.id())?;
         let send = SendStream::new(send, id, self.side, None);
-        let recv = RecvStream::new(recv, id, self.side, Frames::of_request(&self.room));
+        let recv = RecvStream::new(recv, id, self.side, Frames::of_request(&self.budget));
         Poll::Ready(Ok(BidiStream::new(send, recv)))
     }
 
@@ -242,7 +244,7 @@ impl Clone for Opener {
         Self {
             connection: self.connection.clone(),
             side: self.side,
-            room: Arc::clone(&self.room),
+            budget: Arc::clone(&self.budget),
             both: None,
             send: None,
         }

@@ -1,4 +1,4 @@
-//! A client's connection from its first datagram, and how it ends where nobody says so.
+//! Dials a server, and reports why a connection failed or ended.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -9,65 +9,64 @@ use tokio::sync::watch;
 use crate::{
     Client, Error,
     error::varint,
-    socket::{ConnectedSocket, NoWay},
+    socket::{ConnectedSocket, SocketError},
 };
 
-/// QUIC's codes for TLS alerts (RFC 9001 §4.8): this and the alert's number.
+/// Base of QUIC's codes for TLS alerts (RFC 9001 §4.8). The alert number is added to it.
 const CRYPTO: u64 = 0x100;
 
-/// Why there is no connection.
+/// The reason why a connection could not be established.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DialError {
-    /// Nothing listens there on UDP, or the server takes no more connections.
+    /// The UDP port is closed, or the server accepts no more connections.
     #[error("connection refused")]
     Refused,
-    /// There is no way to that address, or no socket to be had.
+    /// There is no route to the address, or no socket could be opened.
     #[error("{0}")]
     Unreachable(String),
     /// One side does not trust the other.
     #[error("{0}")]
     Tls(String),
-    /// The handshake failed otherwise.
+    /// The handshake failed for another reason.
     #[error("{0}")]
     Handshake(String),
-    /// It was begun, and nothing more was heard.
+    /// The handshake timed out.
     #[error("no answer")]
     Silent,
 }
 
-/// A connection, and how it ended once it has.
+/// An established connection, which can report why it ended.
 #[derive(Clone)]
 pub struct Dialled {
     client: Client,
-    heard: watch::Receiver<Option<NoWay>>,
+    heard: watch::Receiver<Option<SocketError>>,
 }
 
-/// How a connection ended.
+/// The reason why a connection ended.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Ended {
-    /// The port is closed by now: the server's program has ended.
+    /// The port is now closed: the server process has exited.
     #[error("the server is gone: connection refused")]
     Gone,
-    /// Nothing was heard of the server for longer than the connection bears: it does not run, or UDP does not get through
-    /// any more.
-    #[error("nothing was heard of it any more")]
+    /// The idle timeout expired. The server is down, or UDP is now blocked.
+    #[error("the server stopped responding")]
     Silent,
-    /// The server did not take the certificate that was shown, or wanted one.
+    /// The server rejected the client certificate, or required one.
     #[error("received fatal alert: {0}")]
     Alert(String),
-    /// The server closed it, or either side broke it off.
+    /// The server closed the connection, or either side aborted it.
     #[error("{0}")]
     Closed(String),
 }
 
-/// Connects to `server`, who has to be `name`, and begins HTTP/3. Takes as long as the server; the caller sets a limit and
-/// drops it then. Has to be called inside a tokio runtime.
+/// Connects to `server`, verifies it as `name`, and starts HTTP/3. The caller sets the timeout by dropping the future.
+/// Must be called inside a tokio runtime.
 ///
-/// The connection has a socket of its own, so that a server that has ended is noticed with the next datagram to it, where
-/// the network says so; `config`'s pings see to it that there is one.
+/// The connection has its own socket, so that an ICMP error reveals a dead server on the next datagram. The pings of
+/// `config` ensure that one is sent.
 ///
 /// # Errors
-/// There is no connection.
+/// The connection could not be established.
 pub async fn dial(server: SocketAddr, name: &str, config: quinn::ClientConfig) -> Result<Dialled, DialError> {
     let unreachable = |error: std::io::Error| DialError::Unreachable(error.to_string());
     let (socket, heard) = ConnectedSocket::new(server).map_err(unreachable)?;
@@ -82,13 +81,13 @@ pub async fn dial(server: SocketAddr, name: &str, config: quinn::ClientConfig) -
     let connection = tokio::select! {
         connection = connecting => connection.map_err(|error| refused(&error))?,
         told = told => return Err(match told {
-            Some(NoWay::Refused) => DialError::Refused,
-            Some(NoWay::Unreachable) | None => DialError::Unreachable("no way to that address".to_owned()),
+            Some(SocketError::Refused) => DialError::Refused,
+            Some(SocketError::Unreachable) | None => DialError::Unreachable("no route to that address".to_owned()),
         }),
         () = socket.listen() => return Err(DialError::Silent),
     };
     // Ends with the connection.
-    tokio::spawn(watch_over(connection.clone(), socket, hears));
+    tokio::spawn(close_if_refused(connection.clone(), socket, hears));
     let begun = Client::new(connection.clone()).await;
     let client = begun.map_err(|error| match connection.close_reason() {
         Some(why) => refused(&why),
@@ -97,15 +96,15 @@ pub async fn dial(server: SocketAddr, name: &str, config: quinn::ClientConfig) -
     Ok(Dialled { client, heard })
 }
 
-/// Closes a connection whose server has ended. That there is no way for a moment is no reason.
-async fn watch_over(
+/// Closes a connection whose server has exited. A temporarily missing route does not close it.
+async fn close_if_refused(
     connection: quinn::Connection,
     socket: Arc<ConnectedSocket>,
-    mut heard: watch::Receiver<Option<NoWay>>,
+    mut heard: watch::Receiver<Option<SocketError>>,
 ) {
-    // What is waited for is let go of before the connection is closed: whoever sends holds the connection's lock while it says
-    // here what the network told.
-    let gone = async { heard.wait_for(|told| *told == Some(NoWay::Refused)).await.is_ok() };
+    // Releases the watch borrow before closing the connection. A sender holds the connection's lock while it writes to
+    // this watch, which would deadlock.
+    let gone = async { heard.wait_for(|told| *told == Some(SocketError::Refused)).await.is_ok() };
     tokio::select! {
         _ = connection.closed() => {}
         () = socket.listen() => {}
@@ -113,7 +112,7 @@ async fn watch_over(
     }
 }
 
-/// The TLS alert of a code, if it is one.
+/// Returns the TLS alert that a code represents, if any.
 fn alert(code: TransportErrorCode) -> Option<String> {
     let alert = u8::try_from(u64::from(code).checked_sub(CRYPTO)?).ok()?;
     Some(format!("{:?}", rustls::AlertDescription::from(alert)))
@@ -142,24 +141,24 @@ fn refused(error: &ConnectionError) -> DialError {
 }
 
 impl Dialled {
-    /// To ask on it.
+    /// Returns the client for sending requests.
     #[must_use]
     pub fn client(&self) -> &Client {
         &self.client
     }
 
-    /// How many datagrams came from the server so far: while it runs and UDP gets through, one at least for each ping.
+    /// Returns the number of datagrams received so far. A reachable server sends at least one per ping.
     #[must_use]
     pub fn datagrams_received(&self) -> u64 {
         self.client.connection().stats().udp_rx.datagrams
     }
 
-    /// How it ended, if it has.
+    /// Returns the reason if the connection has ended.
     #[must_use]
     pub fn ended(&self) -> Option<Ended> {
         let why = self.client.connection().close_reason()?;
         Some(match &why {
-            ConnectionError::LocallyClosed if *self.heard.borrow() == Some(NoWay::Refused) => Ended::Gone,
+            ConnectionError::LocallyClosed if *self.heard.borrow() == Some(SocketError::Refused) => Ended::Gone,
             ConnectionError::TimedOut => Ended::Silent,
             ConnectionError::ConnectionClosed(close) => match alert(close.error_code) {
                 Some(alert) => Ended::Alert(alert),
@@ -176,7 +175,8 @@ impl Dialled {
 }
 
 impl Error {
-    /// True where the server has done nothing of the request: it may be sent again, elsewhere too (RFC 9114 §4.1.1, §5.2).
+    /// Returns true if the server did not process the request, so that it is safe to retry anywhere (RFC 9114 §4.1.1,
+    /// §5.2).
     #[must_use]
     pub fn is_untouched(&self) -> bool {
         match self {

@@ -1,4 +1,4 @@
-//! What goes wrong on an HTTP/3 connection, and how `h3` is told of it.
+//! HTTP/3 errors, and conversions of quinn's errors for `h3`.
 
 use std::sync::Arc;
 
@@ -8,33 +8,33 @@ use h3::{
 };
 use quinn::{ReadError, VarInt, WriteError};
 
-/// Why a request was not answered, or a body ended early.
+/// The reason why a request got no response, or a body ended early.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The configuration cannot be used with QUIC.
-    #[error("QUIC cannot be used so: {0}")]
+    #[error("invalid QUIC configuration: {0}")]
     Config(String),
-    /// The connection is over: nothing more comes of any request on it.
-    #[error("the connection broke off: {0}")]
+    /// The connection is closed, which fails all its requests.
+    #[error("the connection was lost: {0}")]
     Connection(String),
-    /// The server is closing the connection and has not looked at the request: it may be sent again elsewhere.
+    /// The server is closing the connection and did not process the request. It is safe to retry elsewhere.
     #[error("the server takes no more requests on this connection")]
     Closing,
-    /// The other side, or this one, broke the request off, with a code of RFC 9114 §8.1.
-    #[error("the request was broken off: {}", Code::from(*.0))]
+    /// Either side aborted the request, with a code of RFC 9114 §8.1.
+    #[error("the request was aborted: {}", Code::from(*.0))]
     Stream(u64),
-    /// The headers are larger than the other side or this one takes, in bytes as RFC 9114 §4.2.2 counts them.
-    #[error("the headers have {0} bytes, more than the {1} that are taken")]
+    /// The headers exceed either side's limit. Sizes are in bytes, counted as in RFC 9114 §4.2.2.
+    #[error("the headers have {0} bytes, over the limit of {1}")]
     HeaderTooBig(u64, u64),
-    /// A body has not the length that its `content-length` says.
-    #[error("the body has {got} bytes where {declared} were declared")]
+    /// A body's length differs from its `content-length`.
+    #[error("the body has {got} bytes, but {declared} were declared")]
     Length {
-        /// What `content-length` says.
+        /// The value of `content-length`.
         declared: u64,
-        /// What had come when the body ended, or went past that.
+        /// Bytes received when the body ended or exceeded that value.
         got: u64,
     },
-    /// Anything else that `h3` makes known.
+    /// Any other error of `h3`.
     #[error("{0}")]
     Other(String),
 }
@@ -67,7 +67,7 @@ impl From<quinn::ConnectionError> for Error {
     }
 }
 
-/// A code as QUIC carries it.
+/// Converts an error code to a QUIC varint.
 pub(crate) fn varint(code: u64) -> VarInt {
     VarInt::try_from(code).unwrap_or(VarInt::MAX)
 }

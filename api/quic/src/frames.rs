@@ -1,9 +1,9 @@
-//! The frames of one stream, followed as its bytes go by (RFC 9114 §7.1).
+//! Tracks the frame boundaries of one stream (RFC 9114 §7.1).
 //!
-//! `h3` holds any frame but DATA in memory until it is whole, whatever its length; takes time that grows with the square
-//! of the number of pieces it came in; takes the end of a stream inside a DATA frame for the end of the body; and an
-//! empty DATA frame likewise. So frames are looked at before `h3` sees them: it gets those that are not DATA in one piece
-//! or not at all, no empty ones, and never the end of a stream where a frame has not ended.
+//! `h3` buffers a non-DATA frame of any length until it is complete, in time quadratic in the number of pieces. It also
+//! mistakes an empty DATA frame, or a stream that ends inside one, for the end of the body. So frames are filtered
+//! before `h3` sees them. It gets non-DATA frames in one piece, no empty DATA frames, and an error if the stream ends
+//! inside a frame.
 
 use std::{
     ops::Range,
@@ -19,24 +19,24 @@ const DATA: u64 = 0x0;
 /// The type of a unidirectional stream that carries frames.
 const CONTROL: u64 = 0x0;
 
-/// What cannot be taken.
+/// The reason for rejecting a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Refused {
-    /// A frame that is not DATA is longer than allowed, or too many are held.
+    /// A non-DATA frame exceeds the limit, or too many bytes are buffered.
     TooLong,
     /// The stream ended inside a frame.
     Truncated,
 }
 
-/// What the streams of one connection may hold together of frames that are not yet whole. Each alone may hold all of it.
+/// The buffer budget for incomplete frames, shared by a connection's streams. One stream may use all of it.
 #[derive(Debug)]
-pub(crate) struct Room {
+pub(crate) struct FrameBudget {
     bytes_max: usize,
     held: AtomicUsize,
 }
 
-impl Room {
-    /// So many bytes.
+impl FrameBudget {
+    /// Creates a budget of `bytes_max` bytes.
     pub(crate) fn of(bytes_max: usize) -> Arc<Self> {
         Arc::new(Self {
             bytes_max,
@@ -45,47 +45,47 @@ impl Room {
     }
 }
 
-/// Follows the frames of one stream.
+/// Tracks the frames of one stream.
 #[derive(Debug)]
 pub(crate) struct Frames {
-    at: At,
-    /// Bounds the payload of each frame that is not DATA, too.
-    room: Arc<Room>,
-    /// How much of the room this stream takes.
+    at: ParseState,
+    /// Also limits the payload of each non-DATA frame.
+    budget: Arc<FrameBudget>,
+    /// This stream's share of the budget, in bytes.
     taken: usize,
-    /// What of a frame that is not yet whole has come: its beginning, at least.
+    /// The bytes received of an incomplete frame.
     held: BytesMut,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum At {
+enum ParseState {
     /// Before the type of a unidirectional stream.
     Type,
-    /// Within a DATA frame of which this much is to come, or before a frame.
+    /// Inside a DATA frame with this many bytes left. 0 means between frames.
     Data(u64),
     /// In a stream that has no frames, or none that matter here.
     Opaque,
 }
 
 impl Frames {
-    /// Of a request's stream.
-    pub(crate) fn of_request(room: &Arc<Room>) -> Self {
+    /// Creates a tracker for a request stream.
+    pub(crate) fn of_request(budget: &Arc<FrameBudget>) -> Self {
         Self {
-            at: At::Data(0),
-            room: Arc::clone(room),
+            at: ParseState::Data(0),
+            budget: Arc::clone(budget),
             taken: 0,
             held: BytesMut::new(),
         }
     }
 
-    /// Of a unidirectional stream, which begins with what it is for.
-    pub(crate) fn of_unidirectional(room: &Arc<Room>) -> Self {
-        let mut frames = Self::of_request(room);
-        frames.at = At::Type;
+    /// Creates a tracker for a unidirectional stream, which starts with its type.
+    pub(crate) fn of_unidirectional(budget: &Arc<FrameBudget>) -> Self {
+        let mut frames = Self::of_request(budget);
+        frames.at = ParseState::Type;
         frames
     }
 
-    /// The next bytes of the stream. Answers those that may go on, which may be none.
+    /// Processes the next bytes of the stream. Returns those that can be passed on, possibly none.
     pub(crate) fn pass(&mut self, chunk: Bytes) -> Result<Bytes, Refused> {
         let mut empty = Vec::new();
         let passed = if self.held.is_empty() {
@@ -100,60 +100,60 @@ impl Frames {
             self.held = held;
             passed
         };
-        self.take_room()?;
+        self.update_budget()?;
         Ok(without(passed, &empty))
     }
 
-    /// Takes as much of the room as is held, or gives back what is not held any more.
-    fn take_room(&mut self) -> Result<(), Refused> {
+    /// Adjusts this stream's share of the budget to the buffered bytes.
+    fn update_budget(&mut self) -> Result<(), Refused> {
         let (before, now) = (self.taken, self.held.len());
         if before == now {
             return Ok(());
         }
         self.taken = now;
         if now < before {
-            self.room.held.fetch_sub(before - now, Ordering::Relaxed);
+            self.budget.held.fetch_sub(before - now, Ordering::Relaxed);
             return Ok(());
         }
-        let all = self.room.held.fetch_add(now - before, Ordering::Relaxed) + (now - before);
-        if all > self.room.bytes_max {
+        let all = self.budget.held.fetch_add(now - before, Ordering::Relaxed) + (now - before);
+        if all > self.budget.bytes_max {
             return Err(Refused::TooLong);
         }
         Ok(())
     }
 
-    /// The stream has ended.
+    /// Checks that the stream ended at a frame boundary.
     pub(crate) fn end(&self) -> Result<(), Refused> {
         match self.at {
-            At::Data(0) | At::Type | At::Opaque if self.held.is_empty() => Ok(()),
+            ParseState::Data(0) | ParseState::Type | ParseState::Opaque if self.held.is_empty() => Ok(()),
             _ => Err(Refused::Truncated),
         }
     }
 
-    /// How many of the bytes may go on, and which of these are empty DATA frames.
+    /// Returns the number of bytes that can be passed on, and collects the empty DATA frames among them.
     fn walk(&mut self, bytes: &[u8], empty: &mut Vec<Range<usize>>) -> Result<usize, Refused> {
         let mut at = 0;
         while at < bytes.len() {
             let rest = &bytes[at..];
             match &mut self.at {
-                At::Opaque => return Ok(bytes.len()),
-                At::Type => {
+                ParseState::Opaque => return Ok(bytes.len()),
+                ParseState::Type => {
                     let Some((of, length)) = varint(rest) else { break };
-                    self.at = if of == CONTROL { At::Data(0) } else { At::Opaque };
+                    self.at = if of == CONTROL { ParseState::Data(0) } else { ParseState::Opaque };
                     at += length;
                 }
-                At::Data(0) => {
+                ParseState::Data(0) => {
                     let Some((of, payload, head)) = frame(rest) else { break };
                     if of == DATA {
                         if payload == 0 {
                             empty.push(at..at + head);
                         }
-                        self.at = At::Data(payload);
+                        self.at = ParseState::Data(payload);
                         at += head;
                         continue;
                     }
                     let payload = usize::try_from(payload).unwrap_or(usize::MAX);
-                    if payload > self.room.bytes_max {
+                    if payload > self.budget.bytes_max {
                         return Err(Refused::TooLong);
                     }
                     let whole = payload.saturating_add(head);
@@ -162,7 +162,7 @@ impl Frames {
                     }
                     at += whole;
                 }
-                At::Data(left) => {
+                ParseState::Data(left) => {
                     let here = usize::try_from(*left).unwrap_or(usize::MAX).min(rest.len());
                     *left -= here as u64;
                     at += here;
@@ -175,11 +175,11 @@ impl Frames {
 
 impl Drop for Frames {
     fn drop(&mut self) {
-        self.room.held.fetch_sub(self.taken, Ordering::Relaxed);
+        self.budget.held.fetch_sub(self.taken, Ordering::Relaxed);
     }
 }
 
-/// The bytes but for some ranges, which are in order.
+/// Returns the bytes without the given sorted ranges.
 fn without(bytes: Bytes, ranges: &[Range<usize>]) -> Bytes {
     if ranges.is_empty() {
         return bytes;
@@ -194,7 +194,7 @@ fn without(bytes: Bytes, ranges: &[Range<usize>]) -> Bytes {
     kept.freeze()
 }
 
-/// A variable-length integer (RFC 9000 §16) and the bytes it takes; none if they are not all there.
+/// Parses a variable-length integer (RFC 9000 §16), and returns it with its size. `None` if it is incomplete.
 fn varint(bytes: &[u8]) -> Option<(u64, usize)> {
     let first = *bytes.first()?;
     let length = 1 << (first >> 6);
@@ -205,7 +205,7 @@ fn varint(bytes: &[u8]) -> Option<(u64, usize)> {
     Some((value, length))
 }
 
-/// A frame's type, the length of its payload, and the bytes that these take.
+/// Parses a frame header: type, payload length and header size.
 fn frame(bytes: &[u8]) -> Option<(u64, u64, usize)> {
     let (of, first) = varint(bytes)?;
     let (payload, second) = varint(&bytes[first..])?;
@@ -218,7 +218,7 @@ mod tests {
 
     const HEADERS: u8 = 0x1;
 
-    /// What comes out of bytes that come in pieces of one size, without where one piece ends and the next begins.
+    /// Feeds bytes in pieces of one size, and returns the concatenated output.
     fn through(frames: &mut Frames, bytes: &[u8], piece: usize) -> Result<Vec<u8>, Refused> {
         let mut out = Vec::new();
         for piece in bytes.chunks(piece) {
@@ -229,14 +229,14 @@ mod tests {
     }
 
     #[test]
-    fn frames_come_out_as_they_went_in_however_they_are_cut() {
+    fn frames_pass_unchanged_for_any_chunk_size() {
         let mut bytes = vec![HEADERS, 3, 1, 2, 3, 0, 0x40, 70];
         bytes.extend_from_slice(&[7; 70]);
-        // A type of four bytes that nobody knows, then DATA of one byte.
+        // An unknown four-byte type, then DATA of one byte.
         bytes.extend_from_slice(&[0x80, 0, 0x12, 0x34, 2, 9, 9, 0, 1, 5]);
         for piece in 1..=bytes.len() {
             assert_eq!(
-                through(&mut Frames::of_request(&Room::of(10)), &bytes, piece).unwrap(),
+                through(&mut Frames::of_request(&FrameBudget::of(10)), &bytes, piece).unwrap(),
                 bytes
             );
         }
@@ -244,7 +244,7 @@ mod tests {
 
     #[test]
     fn headers_come_out_in_one_piece() {
-        let mut frames = Frames::of_request(&Room::of(100));
+        let mut frames = Frames::of_request(&FrameBudget::of(100));
         for byte in [HEADERS, 3, 1, 2] {
             assert!(frames.pass(Bytes::copy_from_slice(&[byte])).unwrap().is_empty());
         }
@@ -259,30 +259,30 @@ mod tests {
     fn empty_data_is_left_out() {
         let bytes = [0, 0, HEADERS, 1, 8, 0, 0, 0, 2, 5, 6, 0, 0, 0, 0];
         for piece in 1..=bytes.len() {
-            let out = through(&mut Frames::of_request(&Room::of(10)), &bytes, piece).unwrap();
+            let out = through(&mut Frames::of_request(&FrameBudget::of(10)), &bytes, piece).unwrap();
             assert_eq!(out, [HEADERS, 1, 8, 0, 2, 5, 6], "pieces of {piece}");
         }
     }
 
     #[test]
-    fn what_is_cut_off_is_not_whole() {
+    fn stream_ending_inside_frame_is_rejected() {
         let bytes = [HEADERS, 3, 1, 2, 3, 0, 4, 1, 2, 3, 4];
         for (end, whole) in (1..=bytes.len()).map(|end| (end, end == 5 || end == bytes.len())) {
             for piece in 1..=end {
-                let out = through(&mut Frames::of_request(&Room::of(10)), &bytes[..end], piece);
+                let out = through(&mut Frames::of_request(&FrameBudget::of(10)), &bytes[..end], piece);
                 assert_eq!(out.is_ok(), whole, "{end} bytes");
             }
         }
     }
 
     #[test]
-    fn a_frame_that_must_be_held_has_a_limit_and_data_has_none() {
+    fn size_limit_applies_only_to_non_data_frames() {
         let long = [HEADERS, 0x80, 1, 0, 0];
         assert_eq!(
-            through(&mut Frames::of_request(&Room::of(0xffff)), &long, 5),
+            through(&mut Frames::of_request(&FrameBudget::of(0xffff)), &long, 5),
             Err(Refused::TooLong)
         );
-        let mut frames = Frames::of_request(&Room::of(1));
+        let mut frames = Frames::of_request(&FrameBudget::of(1));
         assert!(
             frames
                 .pass(Bytes::from_static(&[0, 0xff, 0, 0, 0, 0, 0, 0, 0, 1]))
@@ -292,9 +292,9 @@ mod tests {
     }
 
     #[test]
-    fn streams_share_what_may_be_held() {
-        let room = Room::of(10);
-        let (mut one, mut other) = (Frames::of_request(&room), Frames::of_request(&room));
+    fn streams_share_the_buffer_budget() {
+        let budget = FrameBudget::of(10);
+        let (mut one, mut other) = (Frames::of_request(&budget), Frames::of_request(&budget));
         assert!(
             one.pass(Bytes::from_static(&[HEADERS, 8, 1, 2, 3, 4]))
                 .unwrap()
@@ -305,34 +305,34 @@ mod tests {
             Err(Refused::TooLong)
         );
         drop(other);
-        // What is given up or whole makes room again.
-        let mut other = Frames::of_request(&room);
+        // Dropped streams and completed frames release their budget.
+        let mut other = Frames::of_request(&budget);
         assert!(other.pass(Bytes::from_static(&[HEADERS, 8, 1])).unwrap().is_empty());
         assert_eq!(one.pass(Bytes::from_static(&[5, 6, 7, 8])).unwrap().len(), 10);
         assert!(other.pass(Bytes::from_static(&[2, 3, 4, 5])).unwrap().is_empty());
-        assert_eq!(room.held.load(Ordering::Relaxed), 7);
+        assert_eq!(budget.held.load(Ordering::Relaxed), 7);
         drop((one, other));
-        assert_eq!(room.held.load(Ordering::Relaxed), 0);
+        assert_eq!(budget.held.load(Ordering::Relaxed), 0);
     }
 
     #[test]
-    fn of_unidirectional_streams_only_the_control_stream_has_frames() {
+    fn only_control_stream_is_parsed_among_unidirectional_streams() {
         // Type 0, then SETTINGS.
         let control = [0, 4, 2, 1, 5];
         for piece in 1..=5 {
             assert_eq!(
-                through(&mut Frames::of_unidirectional(&Room::of(10)), &control, piece).unwrap(),
+                through(&mut Frames::of_unidirectional(&FrameBudget::of(10)), &control, piece).unwrap(),
                 control
             );
         }
         let long = [0, 4, 0x7f, 0xff];
         assert_eq!(
-            through(&mut Frames::of_unidirectional(&Room::of(10)), &long, 4),
+            through(&mut Frames::of_unidirectional(&FrameBudget::of(10)), &long, 4),
             Err(Refused::TooLong)
         );
         let encoder = [2, 4, 0x7f, 0xff, 0xff];
         assert_eq!(
-            through(&mut Frames::of_unidirectional(&Room::of(10)), &encoder, 2).unwrap(),
+            through(&mut Frames::of_unidirectional(&FrameBudget::of(10)), &encoder, 2).unwrap(),
             encoder
         );
     }

@@ -1,15 +1,15 @@
-//! HTTP/3 over QUIC, for both ends of the API: quinn's streams as the crate `h3` wants them ([`Connection`]), bodies
-//! that know whether they are whole ([`Body`]), QUIC's settings ([`config`]), a client's connection ([`Client`]) and a
-//! server's ([`Requests`]).
+//! HTTP/3 over QUIC for the API's server and clients. [`Connection`] adapts quinn to `h3`, [`Body`] detects truncated
+//! bodies, and [`config`] builds QUIC settings. [`Client`] and [`Requests`] are the client and server ends of a
+//! connection.
 //!
-//! Has no listeners, no limits of its own choosing and no policy: `api/server`, `node` and `api/client` have those.
+//! Listeners, limit values and policy belong to `api/server`, `node` and `api/client`.
 //!
-//! What the adapter sees to, because `h3` and quinn by themselves do not:
-//! - a send stream that is dropped unfinished is reset, so that what is cut off never looks whole;
-//! - a stream that ends inside a frame is an error, and so is a body that is shorter or longer than its `content-length`;
-//! - a frame that has to be held in memory whole has a greatest size, and is put together in linear time;
-//! - a sender can learn that the receiver does not want the rest ([`Stops`]);
-//! - a server that closes a connection names the first request that it has not taken, and no other.
+//! The adapter adds these guarantees to `h3` and quinn:
+//! - A send stream that is dropped unfinished is reset, so a truncated message never looks complete.
+//! - A stream that ends inside a frame is an error, and so is a body that differs from its `content-length`.
+//! - A frame that must be buffered has a size limit, and is assembled in linear time.
+//! - A sender can detect that the receiver has cancelled a stream ([`Stops`]).
+//! - A server's GOAWAY names exactly the first request that it has not accepted.
 
 mod body;
 mod client;
@@ -38,7 +38,7 @@ use rustls::pki_types::CertificateDer;
 /// The protocol's name in the TLS handshake.
 pub const ALPN: &[u8] = b"h3";
 
-/// The certificates that the other side has shown, the leaf first; none if it showed none.
+/// Returns the peer's certificates, leaf first. Empty if it presented none.
 #[must_use]
 pub fn peer_certificates(connection: &quinn::Connection) -> Vec<CertificateDer<'static>> {
     let shown = connection.peer_identity();

@@ -1,4 +1,5 @@
-//! A server's connection: its requests, and a way to close it after which the client knows which of them were taken.
+//! The server end of a connection: accepts requests, and shuts down gracefully so that the client knows which were
+//! accepted.
 
 use std::future::poll_fn;
 
@@ -13,31 +14,31 @@ use h3::{
 
 use crate::{Connection, Stops};
 
-/// The number of the last request that a connection can have (RFC 9114 §5.2).
+/// The highest possible request stream id (RFC 9114 §5.2).
 const LAST_ID: u64 = (1 << 62) - 4;
-/// Between the numbers of two requests: the others belong to streams of other kinds (RFC 9000 §2.1).
+/// Distance between request stream ids. The ids in between belong to other stream types (RFC 9000 §2.1).
 const ID_STEP: u64 = 4;
 
 /// Requests of one client.
 ///
-/// `h3` by itself says in GOAWAY that the request it has taken last was not processed, which invites clients to send it
-/// again elsewhere. Here the number is that of the first request that was not taken.
+/// `h3`'s own GOAWAY marks the last accepted request as unprocessed, so clients could send it twice. This type sends
+/// the id of the first request that was not accepted.
 pub struct Requests<B: Buf> {
     connection: h3::server::Connection<Connection, B>,
     stops: Stops,
-    /// The number in the last GOAWAY.
+    /// The id in the last GOAWAY.
     announced: Option<StreamId>,
-    /// The number of the first request that has not been taken.
+    /// The id of the first request that has not been accepted.
     next: u64,
-    /// From this number on, requests are refused.
+    /// Requests from this id on are rejected.
     end: Option<u64>,
 }
 
 impl<B: Buf> Requests<B> {
-    /// Begins HTTP/3 on a connection that was accepted. `head_bytes_max` is the largest header block that is taken in.
+    /// Starts HTTP/3 on an accepted connection. `head_bytes_max` is the maximum size of a header block.
     ///
     /// # Errors
-    /// The connection broke off.
+    /// The connection was lost.
     pub async fn begin(connection: Connection, head_bytes_max: u64) -> Result<Self, ConnectionError> {
         let stops = connection.stops();
         let mut builder = h3::server::builder();
@@ -51,17 +52,17 @@ impl<B: Buf> Requests<B> {
         })
     }
 
-    /// How to learn that an answer is not wanted any more.
+    /// Returns the cancellation signals of this connection's requests.
     #[must_use]
     pub fn stops(&self) -> Stops {
         self.stops.clone()
     }
 
-    /// The next request; none once the client has taken its leave and all its requests are answered. Can be dropped and
-    /// called again without losing a request.
+    /// Returns the next request, or `None` once the client has sent GOAWAY and all its requests are finished.
+    /// Cancel-safe.
     ///
     /// # Errors
-    /// The connection is over.
+    /// The connection is closed.
     pub async fn next(&mut self) -> Result<Option<RequestResolver<Connection, B>>, ConnectionError> {
         loop {
             let arrived = poll_fn(|cx| self.connection.poll_accept_request_stream(cx)).await?;
@@ -78,25 +79,25 @@ impl<B: Buf> Requests<B> {
         }
     }
 
-    /// Asks the client to send no more requests on this connection. Those that are on their way are still taken.
+    /// Asks the client to send no more requests on this connection. Requests in flight are still accepted.
     ///
     /// # Errors
-    /// The connection is over.
+    /// The connection is closed.
     pub async fn ask_to_leave(&mut self) -> Result<(), ConnectionError> {
         self.go_away(LAST_ID).await
     }
 
-    /// Refuses all further requests, and tells the client which is the first of them: it can be sent elsewhere.
+    /// Rejects all further requests, and sends the first rejected id so that the client can retry elsewhere.
     ///
     /// # Errors
-    /// The connection is over.
+    /// The connection is closed.
     pub async fn refuse_further(&mut self) -> Result<(), ConnectionError> {
         self.end = Some(self.next);
         self.go_away(self.next).await
     }
 
     async fn go_away(&mut self, first: u64) -> Result<(), ConnectionError> {
-        // Numbers of streams have 62 bits, and this is one.
+        // Cannot fail, because `first` is a 62-bit stream id.
         let Ok(first) = StreamId::try_from(first) else {
             return Ok(());
         };

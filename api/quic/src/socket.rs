@@ -1,4 +1,4 @@
-//! A UDP socket of one connection, which hears what the network says of its datagrams.
+//! A connected UDP socket for one connection, which receives ICMP errors.
 
 use std::{
     io,
@@ -14,28 +14,28 @@ use quinn::{
 };
 use tokio::{io::Interest, sync::watch};
 
-/// What the network answered instead of the other side.
+/// A network error reported for a sent datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum NoWay {
-    /// Nothing listens there on UDP: the port is closed, or the program behind it has ended.
+pub enum SocketError {
+    /// The UDP port is closed, for example because the server has exited.
     Refused,
-    /// There is no way to that address.
+    /// There is no route to the address.
     Unreachable,
 }
 
-/// Quinn's own socket is connected to nobody, so the system tells it nothing of closed ports, and a server that has died
-/// is one that is slow. This one is connected to the one address that it sends to. What it hears of, it tells, and
-/// otherwise behaves as if the datagram had been lost: it says nothing of who sent it (RFC 9000 §14.2.1).
+/// A UDP socket connected to one server. Quinn's own socket is unconnected and gets no ICMP errors, so a dead server
+/// looks like a slow one. This socket reports such errors, but otherwise treats the datagram as lost, because ICMP is
+/// unauthenticated (RFC 9000 §14.2.1).
 #[derive(Debug)]
 pub(crate) struct ConnectedSocket {
     io: tokio::net::UdpSocket,
     state: UdpSocketState,
-    heard: watch::Sender<Option<NoWay>>,
+    heard: watch::Sender<Option<SocketError>>,
 }
 
 impl ConnectedSocket {
-    /// Connects to `server`. Has to be called inside a tokio runtime.
-    pub(crate) fn new(server: SocketAddr) -> io::Result<(Self, watch::Receiver<Option<NoWay>>)> {
+    /// Connects to `server`. Must be called inside a tokio runtime.
+    pub(crate) fn new(server: SocketAddr) -> io::Result<(Self, watch::Receiver<Option<SocketError>>)> {
         let any: SocketAddr = match server {
             SocketAddr::V4(_) => ([0u8; 4], 0).into(),
             SocketAddr::V6(_) => ([0u16; 8], 0).into(),
@@ -45,7 +45,7 @@ impl ConnectedSocket {
         let state = UdpSocketState::new((&socket).into())?;
         let (heard, hears) = watch::channel(None);
         let socket = Self {
-            // The state has made it non-blocking.
+            // `UdpSocketState::new` has made it non-blocking.
             io: tokio::net::UdpSocket::from_std(socket)?,
             state,
             heard,
@@ -53,7 +53,7 @@ impl ConnectedSocket {
         Ok((socket, hears))
     }
 
-    /// Waits for what the network says while nothing is sent, which wakes nobody who only reads. Never ends.
+    /// Collects socket errors while nothing is sent, because they do not wake readers. Never returns.
     pub(crate) async fn listen(&self) {
         loop {
             if self.io.ready(Interest::ERROR).await.is_err() {
@@ -69,11 +69,11 @@ impl ConnectedSocket {
         }
     }
 
-    /// Whether an error is one that the network told.
+    /// Publishes an error if it came from the network, and returns true in that case.
     fn note(&self, error: &io::Error) -> bool {
         let told = match error.kind() {
-            io::ErrorKind::ConnectionRefused => NoWay::Refused,
-            io::ErrorKind::NetworkUnreachable | io::ErrorKind::HostUnreachable => NoWay::Unreachable,
+            io::ErrorKind::ConnectionRefused => SocketError::Refused,
+            io::ErrorKind::NetworkUnreachable | io::ErrorKind::HostUnreachable => SocketError::Unreachable,
             _ => return false,
         };
         self.heard.send_replace(Some(told));
@@ -136,7 +136,7 @@ impl AsyncUdpSocket for ConnectedSocket {
     }
 }
 
-/// The socket has one connection, and so one that waits to send.
+/// The socket has one connection, so at most one task waits to send.
 #[derive(Debug)]
 struct Writable(Arc<ConnectedSocket>);
 

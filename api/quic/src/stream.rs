@@ -1,4 +1,4 @@
-//! Streams: quinn's as `h3` wants them.
+//! Adapts quinn streams to the `h3` traits.
 
 use std::{
     pin::{Pin, pin},
@@ -18,7 +18,7 @@ use crate::{
     frames::{Frames, Refused},
 };
 
-/// The sending half of a stream. Dropped before it is finished, it is reset: what was sent does not look whole.
+/// The sending half of a stream. Dropping it unfinished resets it, so that partial data does not look complete.
 pub struct SendStream<B> {
     stream: quinn::SendStream,
     id: StreamId,
@@ -26,11 +26,11 @@ pub struct SendStream<B> {
     writing: Option<WriteBuf<B>>,
     /// Finished or reset.
     over: bool,
-    /// Where it is noted that the other side may stop this stream, until the stream is dropped.
+    /// The registry of this stream's cancellation signal. The entry is removed on drop.
     stops: Option<Arc<StopsInner>>,
 }
 
-/// The receiving half of a stream. Dropped before its end, the other side is told to stop.
+/// The receiving half of a stream. Dropping it early tells the peer to stop sending.
 pub struct RecvStream {
     stream: quinn::RecvStream,
     id: StreamId,
@@ -39,17 +39,17 @@ pub struct RecvStream {
     state: Reading,
 }
 
-/// How far a stream was read.
+/// The read state of a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Reading {
     Open,
-    /// To its end, which was in its place.
+    /// Read to a valid end.
     Whole,
-    /// Until something was wrong with it, or it was not wanted any more.
+    /// Failed or stopped.
     Broken,
 }
 
-/// Both halves.
+/// A bidirectional stream.
 pub struct BidiStream<B> {
     send: SendStream<B>,
     recv: RecvStream,
@@ -71,7 +71,7 @@ impl<B> SendStream<B> {
         self.writing = None;
         if !self.over {
             self.over = true;
-            // Fails where the stream is over already, which is what is wanted.
+            // Fails only if the stream is already closed, which is fine.
             let _ = self.stream.reset(varint(code));
         }
     }
@@ -92,9 +92,9 @@ impl<B: Buf> quic::SendStream<B> for SendStream<B> {
 
     fn send_data<T: Into<WriteBuf<B>>>(&mut self, data: T) -> Result<(), StreamErrorIncoming> {
         if self.writing.is_some() {
-            // Whoever gave up waiting for a write cannot go on behind it.
+            // The previous write was abandoned mid-frame, so the stream cannot continue.
             return Err(StreamErrorIncoming::Unknown(
-                "a frame was not written to its end".into(),
+                "the previous frame was not fully written".into(),
             ));
         }
         self.writing = Some(data.into());
@@ -139,14 +139,14 @@ impl RecvStream {
     fn stop(&mut self, code: u64) {
         if self.state == Reading::Open {
             self.state = Reading::Broken;
-            // Fails where there is nothing to stop any more.
+            // Fails only if the stream is already closed.
             let _ = self.stream.stop(varint(code));
         }
     }
 
-    /// The next bytes as they arrived; none at the end.
+    /// Polls for the next chunk. Returns `None` at the end.
     fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, StreamErrorIncoming>> {
-        // Cancel-safe, and what it registers outlives it: a new one for each poll will do.
+        // `read_chunk` is cancel-safe and its waker outlives the future, so a new future per poll works.
         let read = ready!(pin!(self.stream.read_chunk(usize::MAX, true)).poll(cx));
         if read.is_err() {
             self.state = Reading::Broken;

@@ -6,7 +6,7 @@ use http_body_util::{BodyExt as _, Full};
 use meshkit_api_quic::{Error, h3::error::Code};
 use tokio::sync::mpsc;
 
-use crate::{Answer, HEADER_BYTES_MAX, Server, channel, get, listen, serve, shared, soon};
+use crate::{Responder, HEADER_BYTES_MAX, Server, channel, get, listen, serve, shared, soon};
 
 /// HEADERS with `:status: 200` from the static table (RFC 9204, appendix A).
 const STATUS_200: &[u8] = &[0x01, 3, 0, 0, 0xd9];
@@ -15,11 +15,11 @@ pub const POST: &[u8] = &[
     0x01, 16, 0, 0, 0xd4, 0xd7, 0xc1, 0x50, 9, b'l', b'o', b'c', b'a', b'l', b'h', b'o', b's', b't',
 ];
 
-async fn ok(answer: &mut Answer) {
+async fn ok(answer: &mut Responder) {
     answer.send_response(Response::new(())).await.unwrap();
 }
 
-/// Answers with what came: the body, then how long it was as a trailer.
+/// Starts a server that echoes the body, and sends its length as a trailer.
 fn echo() -> Server {
     serve(|request, mut answer, _stopped| async move {
         let body = request.into_body().collect().await;
@@ -72,7 +72,7 @@ async fn bodies_and_trailers_go_both_ways() {
 }
 
 #[tokio::test]
-async fn a_stream_that_is_dropped_while_nothing_comes_hurts_nobody() {
+async fn dropping_idle_stream_does_not_affect_others() {
     let server = echo();
     let connection = server.raw().await;
     // The server waits for the rest of a head, and for a body.
@@ -80,7 +80,7 @@ async fn a_stream_that_is_dropped_while_nothing_comes_hurts_nobody() {
     head.write_all(&POST[..4]).await.unwrap();
     let (mut body, _other) = connection.open_bi().await.unwrap();
     body.write_all(POST).await.unwrap();
-    // The client waits for an answer, gives up, and goes on on the same connection.
+    // The client waits for a response, cancels, and reuses the connection.
     let client = server.client().await;
     let (sender, body) = channel();
     let request = Request::post("https://localhost/").body(body).unwrap();
@@ -94,14 +94,14 @@ async fn a_stream_that_is_dropped_while_nothing_comes_hurts_nobody() {
 }
 
 #[tokio::test]
-async fn who_sends_learns_at_once_that_nobody_listens() {
+async fn sender_detects_cancellation_immediately() {
     let (ended, mut ends) = mpsc::channel(1);
     let server = serve(move |_request, mut answer, stopped| {
         let ended = ended.clone();
         async move {
             ok(&mut answer).await;
             answer.send_data(Bytes::from_static(b"one")).await.unwrap();
-            // A watch in which nothing happens.
+            // Simulates an idle watch.
             stopped.await;
             ended.send(()).await.unwrap();
         }
@@ -115,14 +115,14 @@ async fn who_sends_learns_at_once_that_nobody_listens() {
         drop(answer);
         soon(ends.recv()).await.unwrap();
     }
-    // The same where the whole connection goes.
+    // Closing the whole connection has the same effect.
     let answer = soon(client.send(get("/watch"))).await.unwrap();
     drop((client, answer));
     soon(ends.recv()).await.unwrap();
 }
 
 #[tokio::test]
-async fn an_answer_that_was_cut_off_does_not_look_whole() {
+async fn truncated_response_is_an_error() {
     let server = serve(|request, mut answer, _stopped| async move {
         let path = request.uri().path().to_owned();
         let length = if path == "/declared" { 5 } else { 3 };
@@ -131,7 +131,7 @@ async fn an_answer_that_was_cut_off_does_not_look_whole() {
         answer.send_response(head.body(()).unwrap()).await.unwrap();
         answer.send_data(Bytes::from_static(b"abc")).await.unwrap();
         if path == "/dropped" {
-            // Long enough for the data to arrive before it is taken back.
+            // Lets the data arrive before the reset.
             tokio::time::sleep(Duration::from_millis(50)).await;
             return;
         }
@@ -152,8 +152,8 @@ async fn an_answer_that_was_cut_off_does_not_look_whole() {
 }
 
 #[tokio::test]
-async fn a_stream_that_ends_inside_a_frame_is_not_whole() {
-    // A server of another make, or a broken one: it ends the stream in good order, in the middle of a frame.
+async fn stream_ending_inside_frame_is_an_error() {
+    // A foreign or broken server finishes the stream cleanly in the middle of a frame.
     let server = listen(|connection| async move {
         while let Ok((mut send, _receive)) = connection.accept_bi().await {
             send.write_all(STATUS_200).await.unwrap();
@@ -171,7 +171,7 @@ async fn a_stream_that_ends_inside_a_frame_is_not_whole() {
 }
 
 #[tokio::test]
-async fn a_request_that_was_cut_off_does_not_look_whole() {
+async fn truncated_request_is_an_error() {
     let seen = shared(Vec::new());
     let note = seen.clone();
     let (ended, mut ends) = mpsc::channel(1);
@@ -185,7 +185,7 @@ async fn a_request_that_was_cut_off_does_not_look_whole() {
         }
     });
     let client = server.client().await;
-    // Given up in the middle.
+    // The client cancels in the middle of the body.
     let (sender, body) = channel();
     let request = Request::post("https://localhost/").body(body).unwrap();
     let sending = tokio::spawn({
@@ -196,7 +196,7 @@ async fn a_request_that_was_cut_off_does_not_look_whole() {
     soon(sender.send(Bytes::from_static(b"of it"))).await.unwrap();
     sending.abort();
     soon(ends.recv()).await.unwrap();
-    // The same in a frame, in good order.
+    // The client finishes the stream cleanly in the middle of a frame.
     let connection = server.raw().await;
     let (mut send, _answer) = connection.open_bi().await.unwrap();
     send.write_all(POST).await.unwrap();
@@ -208,7 +208,7 @@ async fn a_request_that_was_cut_off_does_not_look_whole() {
 }
 
 #[tokio::test]
-async fn an_answer_may_come_before_the_request_has_ended() {
+async fn response_may_arrive_before_request_ends() {
     let server = serve(|_request, mut answer, _stopped| async move {
         let refused = Response::builder()
             .status(StatusCode::PAYLOAD_TOO_LARGE)
@@ -220,7 +220,7 @@ async fn an_answer_may_come_before_the_request_has_ended() {
     });
     let client = server.client().await;
     for _ in 0..8 {
-        // Larger than any window, so it cannot all be on its way.
+        // Larger than any window, so it cannot all be in flight.
         let body = Full::new(Bytes::from(vec![0u8; 16 * 1024 * 1024]));
         let request = Request::post("https://localhost/").body(body).unwrap();
         let answer = soon(client.send(request)).await.unwrap();
@@ -230,7 +230,7 @@ async fn an_answer_may_come_before_the_request_has_ended() {
 }
 
 #[tokio::test]
-async fn headers_that_never_end_cost_little_and_spoil_nothing() {
+async fn oversized_headers_are_rejected_and_connection_survives() {
     let server = echo();
     let connection = server.raw().await;
     let (mut send, mut receive) = connection.open_bi().await.unwrap();
@@ -241,14 +241,14 @@ async fn headers_that_never_end_cost_little_and_spoil_nothing() {
     let code = soon(send.stopped()).await.unwrap().unwrap();
     assert_eq!(code.into_inner(), Code::H3_EXCESSIVE_LOAD.value());
     assert!(soon(receive.read_to_end(100)).await.is_err());
-    // Just over the limit, and a frame of a type that nobody knows.
+    // A frame of an unknown type, just over the limit.
     let long = (HEADER_BYTES_MAX + 1).to_be_bytes();
     for kind in [0x01, 0x21] {
         let (mut send, _receive) = connection.open_bi().await.unwrap();
         send.write_all(&[kind, 0x80, long[5], long[6], long[7]]).await.unwrap();
         assert!(soon(send.stopped()).await.unwrap().is_some());
     }
-    // The connection is as good as before.
+    // The connection still works.
     let (mut send, mut receive) = connection.open_bi().await.unwrap();
     send.write_all(POST).await.unwrap();
     send.finish().unwrap();
@@ -271,7 +271,7 @@ async fn an_empty_frame_does_not_end_a_body() {
 }
 
 #[tokio::test]
-async fn what_nobody_reads_waits_and_harms_no_other_stream() {
+async fn unread_streams_do_not_block_others() {
     let server = serve(|request, mut answer, stopped| async move {
         ok(&mut answer).await;
         if request.uri().path() == "/short" {

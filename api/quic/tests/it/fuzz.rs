@@ -1,8 +1,8 @@
-//! Streams of requests that nobody would send, over real sockets: frames, header blocks and bodies that were changed a
-//! little, cut into pieces. See [`chaos_fuzz`].
+//! Fuzzes request streams over real sockets, with mutated frames, header blocks and bodies sent in pieces. See
+//! [`chaos_fuzz`].
 //!
-//! Each gets an answer or is broken off, soon; nothing panics; what was cut off is never taken for whole; and who asks
-//! properly is answered meanwhile, on a connection of its own.
+//! Each stream must promptly get a response or a reset. Nothing may panic, and a truncated body must never look
+//! complete. A valid client on another connection must still be served.
 
 use std::{
     panic::AssertUnwindSafe,
@@ -21,13 +21,13 @@ use meshkit_api_quic::{Body, Connection, Side, h3, quinn};
 
 use super::{HEADER_BYTES_MAX, Server, listen, soon};
 
-/// As many inputs as `./check` has time for.
+/// Number of inputs, sized for the time budget of `./check`.
 const INPUTS: u64 = 1_500;
-/// A stream over loopback takes this many times as long as what is read out of memory.
+/// Cost of a loopback stream relative to an in-memory input.
 const SHARE: u64 = 20;
-/// Streams that are under way at once.
+/// Number of concurrent streams.
 const AT_ONCE: usize = 16;
-/// An answer is never longer.
+/// Maximum size of a response.
 const ANSWER_BYTES_MAX: usize = 64 * 1024;
 
 const DATA: u8 = 0;
@@ -45,7 +45,7 @@ fn frame(of: u8, payload: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// A field with a name of the static table (RFC 9204, appendix A), whose value is written out.
+/// Encodes a field with a name from the static table (RFC 9204, appendix A) and a literal value.
 fn named(index: u8, value: &str) -> Vec<u8> {
     let mut bytes = match index {
         0..15 => vec![0x50 | index],
@@ -56,7 +56,7 @@ fn named(index: u8, value: &str) -> Vec<u8> {
     bytes
 }
 
-/// A field that is written out.
+/// Encodes a field with a literal name and value.
 fn field(name: &str, value: &str) -> Vec<u8> {
     let mut bytes = match name.len() {
         length @ 0..7 => vec![0x20 | length as u8],
@@ -82,7 +82,7 @@ fn head(method: u8, path: &str, fields: &[(&str, &str)]) -> Vec<u8> {
 const GET: u8 = 17;
 const POST: u8 = 20;
 
-/// What the changing begins with: valid requests, as the bytes of their streams.
+/// Returns the valid request streams that the fuzzer mutates.
 fn samples() -> Vec<Vec<u8>> {
     let long = "x".repeat(90);
     vec![
@@ -104,7 +104,7 @@ fn samples() -> Vec<Vec<u8>> {
             frame(HEADERS, &[vec![0, 0], field("x-trailer", "1")].concat()),
         ]
         .concat(),
-        // A frame of a type that nobody knows, which is passed over.
+        // A frame of an unknown type, which is skipped.
         [
             frame(0x21, b"?"),
             head(GET, "/meshkit/status", &[]),
@@ -114,19 +114,19 @@ fn samples() -> Vec<Vec<u8>> {
     ]
 }
 
-/// What a handler made of all requests.
+/// Counts of request outcomes.
 #[derive(Default)]
-struct Seen {
+struct Outcomes {
     whole: AtomicU64,
     broken: AtomicU64,
     panics: AtomicU64,
 }
 
-/// Reads a request to its end and answers how long its body was.
+/// Reads a request to its end, and responds with the length of its body.
 async fn answered(
     request: Request<Body>,
     mut send: h3::server::RequestStream<meshkit_api_quic::SendStream<Bytes>, Bytes>,
-    seen: &Seen,
+    seen: &Outcomes,
 ) {
     let declared = request.headers().get("content-length").cloned();
     let Ok(body) = request.into_body().collect().await else {
@@ -145,8 +145,8 @@ async fn answered(
     }
 }
 
-/// As the server does: one task for a connection, one for each request.
-async fn serve(connection: quinn::Connection, seen: Arc<Seen>) {
+/// Like the real server, runs one task per connection and one per request.
+async fn serve(connection: quinn::Connection, seen: Arc<Outcomes>) {
     let adapted = Connection::new(connection, Side::Server, HEADER_BYTES_MAX);
     let Ok(mut h3) = h3::server::builder()
         .send_grease(false)
@@ -174,7 +174,7 @@ async fn serve(connection: quinn::Connection, seen: Arc<Seen>) {
     }
 }
 
-/// A connection whose control stream is as it has to be; of some, something is changed.
+/// Opens a connection with a control stream, which is sometimes mutated.
 async fn connected(server: &Server, rng: &mut Rng) -> quinn::Connection {
     let connection = server.raw().await;
     let settings = vec![vec![0, 4, 2, 1, 0], vec![0, 4, 0], vec![2], vec![3]];
@@ -199,7 +199,7 @@ async fn connected(server: &Server, rng: &mut Rng) -> quinn::Connection {
     connection
 }
 
-/// Sends a stream in two pieces, and waits until it was answered or broken off.
+/// Sends a stream in two pieces, and waits for a response or a reset.
 async fn sent(connection: quinn::Connection, bytes: Vec<u8>, cut: usize) {
     let Ok((mut send, mut receive)) = connection.open_bi().await else {
         return;
@@ -215,7 +215,7 @@ async fn sent(connection: quinn::Connection, bytes: Vec<u8>, cut: usize) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn decoders_survive_whatever_comes() {
-    let seen = Arc::new(Seen::default());
+    let seen = Arc::new(Outcomes::default());
     let handling = Arc::clone(&seen);
     let server = listen(move |connection| serve(connection, Arc::clone(&handling)));
     let (asked, seed) = chaos_fuzz::asked(INPUTS * SHARE);
@@ -244,7 +244,7 @@ async fn decoders_survive_whatever_comes() {
             connection = connected(&server, &mut rng).await;
         }
     }
-    // Both ends of it were reached, and whoever asks properly is served.
+    // Both outcomes occurred, and a valid request is still served.
     assert!(
         seen.whole.load(Ordering::Relaxed) > inputs / 50,
         "hardly a request was whole"
@@ -262,10 +262,10 @@ async fn decoders_survive_whatever_comes() {
     println!("{given} streams, seed {seed}");
 }
 
-/// The samples themselves are answered, or nothing behind a first check would be reached.
+/// The samples must be served, or the fuzzer would never get past the first check.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn samples_are_valid() {
-    let seen = Arc::new(Seen::default());
+    let seen = Arc::new(Outcomes::default());
     let handling = Arc::clone(&seen);
     let server = listen(move |connection| serve(connection, Arc::clone(&handling)));
     let connection = server.raw().await;

@@ -1,5 +1,5 @@
-//! GOAWAY frames of a server, read by a client that honours their number: it sends every request again elsewhere that is not
-//! below that number (RFC 9114 §5.2).
+//! Tests a server's GOAWAY frames. A conforming client retries elsewhere every request whose id is not below the
+//! GOAWAY's id (RFC 9114 §5.2).
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ enum Closing {
     Refuse,
 }
 
-/// A number as QUIC writes it (RFC 9000 §16).
+/// Reads a QUIC varint (RFC 9000 §16).
 async fn number(stream: &mut quinn::RecvStream) -> u64 {
     let mut bytes = [0; 8];
     stream.read_exact(&mut bytes[..1]).await.unwrap();
@@ -32,7 +32,7 @@ async fn number(stream: &mut quinn::RecvStream) -> u64 {
         .fold(0, |number, byte| number << 8 | u64::from(*byte))
 }
 
-/// The server's control stream, behind its type.
+/// Accepts the server's control stream, and consumes its type.
 async fn control(connection: &quinn::Connection) -> quinn::RecvStream {
     loop {
         let mut stream = connection.accept_uni().await.unwrap();
@@ -42,7 +42,7 @@ async fn control(connection: &quinn::Connection) -> quinn::RecvStream {
     }
 }
 
-/// The number in the next GOAWAY.
+/// Returns the id in the next GOAWAY.
 async fn goaway(control: &mut quinn::RecvStream) -> u64 {
     loop {
         let (kind, length) = (number(control).await, number(control).await);
@@ -111,7 +111,7 @@ async fn goaway_names_the_first_request_that_was_not_taken() {
         (1 << 62) - 4,
         "nothing is refused yet"
     );
-    // Sent before the client could have heard of it.
+    // Simulates a request that was sent before the GOAWAY arrived.
     served.push(post(&connection).await);
     assert_eq!(soon(takes.recv()).await, Some(8));
     assert!(close.send(Closing::Refuse).await.is_ok());

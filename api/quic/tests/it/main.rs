@@ -1,4 +1,4 @@
-//! The adapter over real sockets: what is cut off, left lying and never ends, on either side.
+//! Tests the adapter over real sockets, with truncated, abandoned and endless streams on either side.
 #![allow(missing_docs, clippy::unwrap_used, clippy::expect_used)]
 
 mod ends;
@@ -12,16 +12,16 @@ use http::Request;
 use meshkit_api_quic::{Body, Client, Connection, SendStream, Side, Stopped, config, h3, quinn};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 
-/// Nothing here takes this long, on a machine however busy.
+/// Timeout that suffices even on a busy machine.
 pub const LONG: Duration = Duration::from_secs(20);
-/// The longest headers that the server takes.
+/// The server's header size limit.
 pub const HEADER_BYTES_MAX: usize = 16 * 1024;
 
-/// The sending half of an answer.
-pub type Answer = h3::server::RequestStream<SendStream<Bytes>, Bytes>;
+/// The sending half of a response.
+pub type Responder = h3::server::RequestStream<SendStream<Bytes>, Bytes>;
 
 pub async fn soon<T>(what: impl Future<Output = T>) -> T {
-    tokio::time::timeout(LONG, what).await.expect("nothing came of it")
+    tokio::time::timeout(LONG, what).await.expect("timed out")
 }
 
 /// A server and what its clients need.
@@ -37,7 +37,7 @@ impl Drop for Server {
     }
 }
 
-/// Starts one that does `handle` with every connection.
+/// Starts a server that runs `handle` for every connection.
 pub fn listen<F>(handle: impl Fn(quinn::Connection) -> F + Send + 'static) -> Server
 where
     F: Future<Output = ()> + Send + 'static,
@@ -80,8 +80,8 @@ where
     }
 }
 
-/// Starts one that does `handle` with every request.
-pub fn serve<F>(handle: impl Fn(Request<Body>, Answer, Stopped) -> F + Clone + Send + Sync + 'static) -> Server
+/// Starts a server that runs `handle` for every request.
+pub fn serve<F>(handle: impl Fn(Request<Body>, Responder, Stopped) -> F + Clone + Send + Sync + 'static) -> Server
 where
     F: Future<Output = ()> + Send + 'static,
 {
@@ -90,7 +90,7 @@ where
 
 async fn requests<F>(
     connection: quinn::Connection,
-    handle: impl Fn(Request<Body>, Answer, Stopped) -> F + Clone + Send + Sync + 'static,
+    handle: impl Fn(Request<Body>, Responder, Stopped) -> F + Clone + Send + Sync + 'static,
 ) where
     F: Future<Output = ()> + Send + 'static,
 {
@@ -128,7 +128,7 @@ pub fn get(path: &str) -> Request<http_body_util::Empty<Bytes>> {
     request.body(http_body_util::Empty::new()).unwrap()
 }
 
-/// A body that is sent as whoever holds the other end says.
+/// Returns a sender, and a body that streams its items.
 pub fn channel() -> (
     tokio::sync::mpsc::Sender<Bytes>,
     impl http_body::Body<Data = Bytes, Error = &'static str> + Send,
