@@ -10,13 +10,13 @@ pub enum ParseError {
     /// Nothing was given.
     #[error("a duration is empty; write a number and a unit, such as 20s or 1m30s")]
     Empty,
-    /// A number without `ms`, `s`, `m`, `h` or `d` behind it.
-    #[error("`{0}` has no unit; write ms, s, m, h or d behind each number, such as 20s or 1m30s")]
+    /// A number is not followed by `ms`, `s`, `m`, `h` or `d`.
+    #[error("`{0}` has no unit; write ms, s, m, h or d after each number, such as 20s or 1m30s")]
     NoUnit(String),
     /// Something that is neither a number nor a unit.
     #[error("`{0}` is not a duration; write numbers with units, such as 500ms, 20s or 1m30s")]
     Malformed(String),
-    /// More than can be waited for.
+    /// The duration exceeds the maximum.
     #[error("`{0}` is too long; at most 365d")]
     TooLong(String),
 }
@@ -72,9 +72,10 @@ fn sum(text: &str) -> Result<Duration, ParseError> {
     Ok(Duration::from_millis(total_ms))
 }
 
-/// Units in words, blanks, fractions, and ISO 8601. None for what is below 0, or no number of whole milliseconds.
+/// Parses unit words, blanks, fractions and ISO 8601. Returns `None` if the duration is negative or not whole
+/// milliseconds.
 fn words(text: &str) -> Option<Duration> {
-    // `5M` is months to some and minutes to others.
+    // `5M` is ambiguous: months or minutes.
     let is_month = text
         .char_indices()
         .any(|(at, c)| c == 'M' && !text[at + 1..].starts_with(char::is_alphabetic));
@@ -181,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rest_is_refused_with_the_form_that_works() {
+    fn invalid_durations_are_rejected() {
         assert_eq!(parse(""), Err(ParseError::Empty));
         assert_eq!(parse("20"), Err(ParseError::NoUnit("20".into())));
         for text in [

@@ -1,8 +1,8 @@
-//! Input as people type and save it: text files in the encodings that editors and shells write, PEM files, durations,
-//! paths, tokens, and standard input in the place of a file.
+//! Parses user input: text files in common encodings, PEM files, durations, paths, tokens, and standard input in place
+//! of a file.
 //!
-//! Input that can be understood is accepted; the rest is an error that names the line and the cause. Nothing is skipped
-//! silently. Must not contain anything that knows a mesh.
+//! Any unambiguous input is accepted. Other input is an error that names the line and the cause. Nothing is skipped
+//! silently. This crate must not depend on mesh concepts.
 
 pub mod address;
 pub mod duration;

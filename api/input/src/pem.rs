@@ -1,7 +1,7 @@
 //! PEM files: certificates, private keys, public keys.
 //!
-//! Text around the blocks is for people. Blocks are found wherever they begin, also where files were joined without a line
-//! end between them. A block that is there and cannot be used is an error with its line.
+//! Text around the blocks is ignored. Blocks may begin anywhere, even if files were joined without a newline. An
+//! unusable block is an error that names its line.
 
 mod boundary;
 
@@ -20,10 +20,10 @@ pub enum Problem {
     Block {
         /// Number of the line, from 1.
         line: usize,
-        /// Why.
+        /// The reason.
         why: String,
     },
-    /// There is nothing to use.
+    /// The file has no usable block.
     #[error("{0}")]
     Nothing(String),
 }
@@ -55,15 +55,15 @@ const PRIVATE_KEYS: [&str; 3] = ["PRIVATE KEY", "EC PRIVATE KEY", "RSA PRIVATE K
 const UNUSABLE: [(&str, &str); 8] = [
     (
         "TRUSTED CERTIFICATE",
-        "is in OpenSSL's own form: write it anew with `openssl x509 -in FILE -out NEW`",
+        "is in OpenSSL's own format: convert it with `openssl x509 -in FILE -out NEW`",
     ),
     (
         "PKCS7",
-        "is a bundle in another form: write its certificates with `openssl pkcs7 -print_certs -in FILE -out NEW`",
+        "is a bundle in another format: extract its certificates with `openssl pkcs7 -print_certs -in FILE -out NEW`",
     ),
     (
         "CMS",
-        "is a bundle in another form: write its certificates with `openssl pkcs7 -print_certs -in FILE -out NEW`",
+        "is a bundle in another format: extract its certificates with `openssl pkcs7 -print_certs -in FILE -out NEW`",
     ),
     (
         "X509 CRL",
@@ -75,16 +75,16 @@ const UNUSABLE: [(&str, &str); 8] = [
     ),
     (
         "OPENSSH PRIVATE KEY",
-        "is a key for SSH: write it anew with `ssh-keygen -p -m PKCS8 -f FILE`",
+        "is an SSH key: convert it with `ssh-keygen -p -m PKCS8 -f FILE`",
     ),
     (
         "DSA PRIVATE KEY",
-        "is of a kind that TLS no longer has: make an ECDSA key",
+        "is a key type that TLS no longer supports: create an ECDSA key",
     ),
     ("PGP PUBLIC KEY BLOCK", "is a key for PGP, which has no use here"),
 ];
 
-/// All certificates of a file, in order; at least one. Private keys beside them are left aside.
+/// Returns all certificates of a file, in order; at least one. Private keys are ignored.
 ///
 /// # Errors
 /// [`Problem`]
@@ -97,10 +97,10 @@ pub fn certificates(file: &[u8]) -> Result<Vec<CertificateDer<'static>>, Problem
         .collect()
 }
 
-/// The one private key of a file. Certificates beside it are left aside.
+/// Returns the only private key of a file. Certificates are ignored.
 ///
 /// # Errors
-/// [`Problem`], also for a second key: which of them counts would be a guess.
+/// [`Problem`], also for a second key, which would be ambiguous.
 pub fn private_key(file: &[u8]) -> Result<PrivateKeyDer<'static>, Problem> {
     let keys = of_kind(file, "private key", &PRIVATE_KEYS, |label| {
         CERTIFICATES.contains(&label)
@@ -114,7 +114,7 @@ pub fn private_key(file: &[u8]) -> Result<PrivateKeyDer<'static>, Problem> {
     PrivateKeyDer::from_pem(kind, der).ok_or_else(|| key.problem("is no private key"))
 }
 
-/// The public keys of a file, and the certificates that stand for theirs: each as a PEM file of its own, with its line.
+/// Returns the public keys and certificates of a file, each as separate PEM text with its line number.
 ///
 /// # Errors
 /// [`Problem`], also for a private key in the place of a public one.
@@ -131,7 +131,8 @@ pub fn public_keys(file: &[u8]) -> Result<Vec<(usize, String)>, Problem> {
         .collect())
 }
 
-/// The blocks with one of these labels; at least one. Of the others, only those `beside` it may be there.
+/// Returns the blocks with one of these labels; at least one. Other blocks are errors unless [`BESIDE`] or `beside`
+/// allows them.
 fn of_kind(file: &[u8], what: &str, labels: &[&str], beside: impl Fn(&str) -> bool) -> Result<Vec<Block>, Problem> {
     let (mut wanted, mut others) = (Vec::new(), Vec::new());
     for block in blocks(file)? {
@@ -155,7 +156,7 @@ fn of_kind(file: &[u8], what: &str, labels: &[&str], beside: impl Fn(&str) -> bo
     }
 }
 
-/// Why a file has no block of a kind.
+/// Explains why a file has no block of a kind.
 fn nothing(file: &[u8], what: &str) -> Problem {
     let why = match file {
         [] => "it is empty",
@@ -171,7 +172,7 @@ fn nothing(file: &[u8], what: &str) -> Problem {
 /// Every block of a file.
 fn blocks(file: &[u8]) -> Result<Vec<Block>, Problem> {
     let text = text::decode_ascii_of(file);
-    // A text that was taken out of JSON or a variable has its line ends in letters; nothing in a PEM file is a backslash.
+    // Text copied from JSON or a variable has escaped newlines. Valid PEM contains no backslash.
     let text = text.replace("\\r", "").replace("\\n", "\n");
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     let line = |at: usize| text.bytes().take(at).filter(|byte| *byte == b'\n').count() + 1;
@@ -183,7 +184,7 @@ fn blocks(file: &[u8]) -> Result<Vec<Block>, Problem> {
             None => {
                 no_lost_beginning(&text, outside..found.start).map_err(|at| problem(at, LOST_BEGINNING.to_owned()))?;
                 if !found.begins {
-                    return Err(problem(found.start, format!("`{label}` ends here and begins nowhere")));
+                    return Err(problem(found.start, format!("`{label}` ends here but has no BEGIN line")));
                 }
                 open = Some(found);
             }
@@ -213,7 +214,7 @@ fn blocks(file: &[u8]) -> Result<Vec<Block>, Problem> {
 
 const LOST_BEGINNING: &str = "looks like the inside of a block whose `-----BEGIN …-----` is missing";
 
-/// Finds the inside of a certificate or key where there is no block.
+/// Fails if text outside any block looks like the body of a certificate or key.
 fn no_lost_beginning(text: &str, range: std::ops::Range<usize>) -> Result<(), usize> {
     let mut at = range.start;
     for line in text.get(range).unwrap_or_default().split_inclusive('\n') {
@@ -259,7 +260,7 @@ impl Block {
         }
     }
 
-    /// The block as it should have been written.
+    /// Returns the block as canonical PEM.
     fn to_pem(&self, label: &str) -> String {
         let mut pem = format!("-----BEGIN {label}-----\n");
         let mut rest = self.body.as_str();
@@ -275,7 +276,7 @@ impl Block {
     }
 
     fn decode(&self, label: &str) -> Result<(SectionKind, Vec<u8>), Problem> {
-        let damaged = || self.problem(format!("`{}` is damaged: something of it is missing", self.label));
+        let damaged = || self.problem(format!("`{}` is damaged: part of it is missing", self.label));
         let (kind, der) =
             <(SectionKind, Vec<u8>)>::from_pem_slice(self.to_pem(label).as_bytes()).map_err(|_| damaged())?;
         match is_whole(&der) {
@@ -285,7 +286,7 @@ impl Block {
     }
 }
 
-/// True if DER is as long as it says: a line that was lost leaves valid Base64.
+/// Returns true if the DER length matches its header. A lost line still leaves valid Base64.
 fn is_whole(der: &[u8]) -> bool {
     let Some((0x30, rest)) = der.split_first() else {
         return false;

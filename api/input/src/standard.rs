@@ -78,7 +78,7 @@ pub fn output_of(file: &Path) -> PathBuf {
 /// Writes to standard output in the place of a file.
 ///
 /// # Errors
-/// As the system says, also if the program that reads has ended.
+/// The write failed, for example because the reader has exited.
 pub fn write(content: &[u8]) -> io::Result<()> {
     let mut output = io::stdout().lock();
     output.write_all(content)?;

@@ -8,14 +8,14 @@ pub(super) struct Boundary {
     pub(super) label: String,
     /// Its first byte.
     pub(super) start: usize,
-    /// The byte behind it.
+    /// Its exclusive end offset.
     pub(super) end: usize,
 }
 
 /// The last words of labels. A line with one of them counts as a boundary, however many dashes it has.
 const KINDS: [&str; 7] = ["CERTIFICATE", "KEY", "REQUEST", "PARAMETERS", "CRL", "PKCS7", "CMS"];
 
-/// Every boundary of a text, in order. The dashes between two of them may belong to both: files were joined.
+/// Returns every boundary of a text, in order. In joined files, two boundaries may share their dashes.
 ///
 /// # Errors
 /// Place and reason of a boundary that is cut off.
@@ -48,10 +48,10 @@ pub(super) fn all(text: &str) -> Result<Vec<Boundary>, (usize, String)> {
         let label_end = end + (line.len() - word.len()) + label_start + written.len();
         let (closing, closed) = dashes(text, label_end).unwrap_or((label_end, label_end));
         if text[closed..].is_empty() && closed - closing < 5 {
-            // Nothing says that the file is whole.
+            // The file may be truncated.
             return Err((start, cut_off(&label)));
         }
-        // They are looked at again: another boundary may begin with them.
+        // Rescans the closing dashes, because another boundary may begin with them.
         at = label_end;
         found.push(Boundary {
             begins,
@@ -67,7 +67,7 @@ fn cut_off(label: &str) -> String {
     format!("the line of `{label}` is cut off: it has to end in `-----`")
 }
 
-/// Start and end of the next run of dashes. Word processors make others of them.
+/// Returns start and end of the next run of dashes, including the typographic ones of word processors.
 fn dashes(text: &str, from: usize) -> Option<(usize, usize)> {
     let start = from + text[from..].find(is_dash)?;
     let length = text[start..].find(|c| !is_dash(c)).unwrap_or(text.len() - start);

@@ -67,7 +67,7 @@ fn certificates_are_read_however_they_were_saved() {
 }
 
 #[test]
-fn nothing_that_is_there_is_skipped() {
+fn damaged_blocks_are_reported_with_their_line() {
     let ((one, _), (two, _)) = (authority("one"), authority("two"));
     let without = |text: &str| format!("{one}{}", two.replacen(text, "", 1));
     let lost_line = {
@@ -115,7 +115,7 @@ fn nothing_that_is_there_is_skipped() {
             line,
             "has no end",
         ),
-        (format!("{one}-----END CERTIFICATE-----\n"), line, "begins nowhere"),
+        (format!("{one}-----END CERTIFICATE-----\n"), line, "has no BEGIN line"),
     ] {
         let problem = read(&file).unwrap_err();
         assert!(problem.starts_with(&format!("line {at}: ")), "{problem}\n{file}");
