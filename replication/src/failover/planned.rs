@@ -114,7 +114,7 @@ impl Failover {
 
     /// Repeats the preflight, since an approval may be old. Then waits until the successor has the present revision.
     ///
-    /// That keeps the freeze short. It is also the rule for a failback: the old cluster must acknowledge a revision
+    /// That keeps the freeze short. It is also the rule for a failback. The old cluster must acknowledge a revision
     /// committed after the request, which proves that it follows this history.
     async fn prepare(&self, to: &ClusterId, deadline: Instant) -> Result<(), String> {
         if Instant::now() >= deadline {
