@@ -71,7 +71,6 @@ pub enum Command {
     },
     /// Restore a backup into the empty data directory of the first node of a new cluster. Without --confirm, only check
     /// the backup and print the plan.
-    /// --confirm, check the backup and say what would be done.
     Restore(restore::Options),
     /// Continue with a single node after the permanent loss of quorum. The node must be stopped. Without --confirm,
     /// only print which writes may be lost.

@@ -86,7 +86,7 @@ impl Evidence<'_> {
         findings
     }
 
-    /// Once a new epoch has begun, no client is told of a write that it lacks. No write is applied twice.
+    /// Once a new epoch has begun, no write that it lacks is acknowledged. No write is applied twice.
     fn one_history(&self) -> Findings {
         let mut findings = self.only_from_active(Service::Write);
         for ack in self.acks_of(Service::Write).filter(|ack| !self.is_kept(ack)) {

@@ -60,7 +60,7 @@ impl Wiring {
         self.rng.random_range(self.latency_max / 2..=self.latency_max)
     }
 
-    /// Returns true if the link carries traffic, and otherwise records that a cut was felt.
+    /// Returns true if the link carries traffic. Otherwise records that the cut had an effect.
     fn try_send(&mut self, link: Link) -> bool {
         if let Some(felt) = self.cuts.get_mut(&link) {
             *felt = true;

@@ -8,7 +8,7 @@ use statemachine::{
 };
 
 use super::Step;
-use crate::{fleet::watchman::Seen, invariants::Findings};
+use crate::{fleet::watchman::Observations, invariants::Findings};
 
 /// A running plan has to make its next step within this time after a fault.
 const RESUME_WITHIN: Duration = Duration::from_secs(10);
@@ -206,7 +206,7 @@ fn resumption(steps: &[Step], end: Duration) -> Findings {
 }
 
 /// No two peers serve a shard at once, each new owner has a greater token, and no shard stays unserved.
-pub(crate) fn one_owner(seen: &Seen) -> Findings {
+pub(crate) fn one_owner(seen: &Observations) -> Findings {
     let count = |number| usize::try_from(number).unwrap_or(usize::MAX);
     Findings {
         checked: count(seen.starts),

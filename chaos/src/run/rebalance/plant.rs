@@ -10,7 +10,7 @@ use statemachine::{
 /// A bug to plant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Plant {
-    /// Leaders take a healthy target for unfit, and skip its moves.
+    /// Leaders treat a healthy target as unfit, and skip its moves.
     SkippedMove,
     /// The first leader to advance the plan moves a shard to a target of its own choice.
     StrayMove,

@@ -22,7 +22,7 @@ use crate::{
     fleet::{
         load::Traffic,
         peer::Simulated,
-        watchman::{Seen, Watchman},
+        watchman::{Observations, Watchman},
     },
     history::Record,
     invariants::Findings,
@@ -35,7 +35,7 @@ use crate::{
 /// The number of peers. The first is hot, and the last joins late.
 pub(super) const PEERS: u16 = 5;
 const NAMESPACE: &str = "demo";
-/// The time between two looks at the state, and at the shards that peers serve.
+/// Interval between polls of the state, and of the shards that peers serve.
 const POLL: Duration = Duration::from_millis(50);
 /// The longest time that a shard may be unserved. Leases can lapse while leaders fail in quick succession.
 const UNSERVED_MAX: Duration = Duration::from_secs(30);
@@ -55,7 +55,7 @@ pub(super) struct ScriptResult {
     /// Set when the script has ended.
     pub end: Option<std::result::Result<(), String>>,
     /// The watchman's observations.
-    pub serving: Seen,
+    pub serving: Observations,
     last_wait: &'static str,
 }
 
@@ -111,7 +111,7 @@ impl Script {
             ));
         }
         peers[0]
-            .manners
+            .behaviour
             .lies
             .store(options.plant == Some(Plant::LingeringOwner), Ordering::Relaxed);
         let operator = sdk::builder(&mut rng, &nodes, API_PORT)
@@ -212,7 +212,7 @@ impl Script {
         let refuse = |on| {
             self.peers
                 .iter()
-                .for_each(|peer| peer.manners.refuses.store(on, Ordering::Relaxed))
+                .for_each(|peer| peer.behaviour.refuses.store(on, Ordering::Relaxed))
         };
         refuse(true);
         let id = self.roll_back(relief).await?;
