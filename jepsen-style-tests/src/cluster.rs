@@ -1,4 +1,4 @@
-//! The nodes as their API shows them: who leads, and whether all is well.
+//! Observes the cluster through its API: the leader, and agreement between the nodes.
 
 use std::{
     path::PathBuf,
@@ -15,30 +15,30 @@ use proto::v1::{GetStatusRequest, Status};
 
 use crate::{Error, Result, error::Doing as _};
 
-/// How often a state that is waited for is looked at.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// Poll interval while waiting for a condition.
+const POLL_EVERY: Duration = Duration::from_millis(20);
 
-/// The nodes of a running mesh, and how to reach them.
+/// The nodes of a running mesh, with their endpoints.
 #[derive(Debug, Clone)]
 pub struct Cluster {
     nodes: Vec<(u64, Endpoint)>,
     context: PathBuf,
 }
 
-/// Who leads.
+/// A leader and its term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Leader {
     /// The node.
     pub node: u64,
-    /// The term it leads in.
+    /// Its term.
     pub term: u64,
 }
 
 impl Cluster {
-    /// The nodes of `mesh`.
+    /// Returns the nodes of `mesh`.
     ///
     /// # Errors
-    /// Where an endpoint in `dev.json` is none.
+    /// An endpoint in `dev.json` is invalid.
     pub fn of(mesh: &Mesh) -> Result<Self> {
         let mut nodes = Vec::new();
         for id in mesh.ids() {
@@ -52,15 +52,15 @@ impl Cluster {
         })
     }
 
-    /// Number and endpoint of every node.
+    /// Returns the id and endpoint of every node.
     pub fn nodes(&self) -> &[(u64, Endpoint)] {
         &self.nodes
     }
 
-    /// A fresh client that knows all nodes and begins with `node`.
+    /// Returns a new client that knows all nodes and tries `node` first.
     ///
     /// # Errors
-    /// Where the context cannot be used.
+    /// The context cannot be used.
     pub fn client_at(&self, node: u64) -> Result<Client> {
         let first = self.nodes.iter().position(|(id, _)| *id == node).unwrap_or(0);
         let (before, from) = self.nodes.split_at(first);
@@ -74,25 +74,25 @@ impl Cluster {
             endpoints: Some(endpoints.join(",")),
             ..Flags::default()
         };
-        // Nothing of the tester's own settings.
+        // Ignore the environment of the user who runs the test.
         let environment: Environment = std::iter::empty().collect();
         let context = Context::load(&flags, &environment).doing("reading the context")?;
         Client::new(&context).doing("making a client")
     }
 
-    /// What each node says of the cluster, where it answers within a second. All are asked at once.
+    /// Requests the status of all nodes concurrently, with a timeout of one second.
     pub async fn statuses(&self, client: &Client) -> Vec<(u64, api_client::Result<Status>)> {
-        let mut asked = tokio::task::JoinSet::new();
+        let mut requests = tokio::task::JoinSet::new();
         for (id, endpoint) in self.nodes.clone() {
             let client = client.clone();
-            asked.spawn(async move { (id, status(&client, endpoint).await) });
+            requests.spawn(async move { (id, status(&client, endpoint).await) });
         }
-        let mut statuses = asked.join_all().await;
+        let mut statuses = requests.join_all().await;
         statuses.sort_by_key(|(id, _)| *id);
         statuses
     }
 
-    /// The node that says itself that it leads, with a quorum behind it and in a term above `above`.
+    /// Returns the node that reports itself as leader with a quorum, in a term above `above`.
     pub async fn leader(&self, client: &Client, above: u64) -> Option<Leader> {
         let statuses = self.statuses(client).await;
         let leading = statuses.iter().filter_map(|(id, status)| {
@@ -109,7 +109,7 @@ impl Cluster {
     /// Waits for a leader in a term above `above`.
     ///
     /// # Errors
-    /// Where there is none after `within`.
+    /// There is no such leader after `within`.
     pub async fn wait_leader(&self, client: &Client, above: u64, within: Duration) -> Result<Leader> {
         let start = Instant::now();
         loop {
@@ -121,24 +121,23 @@ impl Cluster {
         }
     }
 
-    /// Waits until every node answers, they agree on who leads, and all have applied the same revision.
-    /// Answers what each says then.
+    /// Waits until all nodes respond, agree on the leader, and have applied the same revision. Returns their statuses.
     ///
     /// # Errors
-    /// Where that is not so after `within`; says what the nodes said last.
+    /// The nodes do not agree after `within`. The error has their last statuses.
     pub async fn wait_settled(&self, client: &Client, within: Duration) -> Result<Vec<(u64, Status)>> {
         let start = Instant::now();
         loop {
             let statuses = self.statuses(client).await;
-            let told: Vec<_> = statuses.iter().map(|(id, status)| told(*id, status)).collect();
-            let well: Vec<_> = statuses
+            let last: Vec<_> = statuses.iter().map(|(id, status)| describe(*id, status)).collect();
+            let responding: Vec<_> = statuses
                 .into_iter()
                 .filter_map(|(id, status)| Some((id, status.ok()?)))
                 .collect();
-            if well.len() == self.nodes.len() && agree(&well) {
-                return Ok(well);
+            if responding.len() == self.nodes.len() && agree(&responding) {
+                return Ok(responding);
             }
-            self.pause(start, within, &format!("all nodes to agree; last: {}", told.join("; ")))
+            self.pause(start, within, &format!("all nodes to agree; last: {}", last.join("; ")))
                 .await?;
         }
     }
@@ -150,12 +149,12 @@ impl Cluster {
                 seconds: within.as_secs(),
             });
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_EVERY).await;
         Ok(())
     }
 }
 
-/// What one node says of itself: not what the leader, which it would otherwise ask, says of it.
+/// Returns one node's local status, without forwarding to the leader.
 pub async fn status(client: &Client, endpoint: Endpoint) -> api_client::Result<Status> {
     let options = CallOptions {
         timeout: Some(Duration::from_secs(1)),
@@ -180,7 +179,7 @@ fn agree(statuses: &[(u64, Status)]) -> bool {
         })
 }
 
-fn told(id: u64, status: &api_client::Result<Status>) -> String {
+fn describe(id: u64, status: &api_client::Result<Status>) -> String {
     match status {
         Ok(status) => {
             let leader = status

@@ -1,64 +1,64 @@
-//! Why a run could not be done. A violation is no error: it is what a run is for.
+//! Errors that prevent a run. A violation is a result, not an error.
 
 use std::path::PathBuf;
 
-/// What went wrong.
+/// An error that prevents a run.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// Programs could not be started, killed or found.
     #[error(transparent)]
     Harness(#[from] node_harness::Error),
-    /// A call that the run itself needed (not one of the workload's).
+    /// A call that the run itself needs has failed. Workload calls are recorded instead.
     #[error("{doing}: {error}")]
     Call {
-        /// What was being done.
+        /// The activity that failed.
         doing: String,
-        /// The mesh's answer, or why there was none.
+        /// The client's error.
         error: api_client::Error,
     },
-    /// A file.
+    /// A file cannot be read or written.
     #[error("{}: {error}", path.display())]
     File {
-        /// Which.
+        /// The file's path.
         path: PathBuf,
-        /// What the operating system said.
+        /// The I/O error.
         error: std::io::Error,
     },
-    /// A line of a history that is none.
+    /// A line of a history cannot be parsed.
     #[error("{}:{line}: {error}", path.display())]
     Line {
-        /// The history.
+        /// The history's path.
         path: PathBuf,
-        /// From 1.
+        /// The line number, from 1.
         line: usize,
-        /// What is wrong with it.
+        /// The parse error.
         error: serde_json::Error,
     },
-    /// What was waited for did not come.
-    #[error("waited {seconds} s in vain for {what}")]
+    /// A wait timed out.
+    #[error("timed out after {seconds} s waiting for {what}")]
     Late {
-        /// What.
+        /// The awaited condition.
         what: String,
-        /// How long.
+        /// The timeout.
         seconds: u64,
     },
     /// A watch could not be read.
-    #[error("a watch: {why}")]
+    #[error("cannot read a watch: {why}")]
     Watch {
-        /// Why.
+        /// The cause.
         why: String,
     },
-    /// The operating system gives no runtime.
-    #[error("the runtime cannot be started: {0}")]
+    /// The async runtime cannot be started.
+    #[error("cannot start the runtime: {0}")]
     Runtime(std::io::Error),
 }
 
 /// A result of this crate.
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// Says what was being done when a call failed.
+/// Adds the current activity to a failed call's error.
 pub(crate) trait Doing<T> {
-    /// `doing` in the present tense: `reading the audit trail`.
+    /// `doing` is a present participle, such as `reading the audit trail`.
     fn doing(self, doing: &str) -> Result<T>;
 }
 

@@ -1,10 +1,13 @@
-//! How long the mesh takes no writes after its leader was killed.
+//! Measures the write outage after the leader is killed.
 //!
-//! Each trial waits until all nodes agree, kills the leader with `kill -9` under a steady load of writes, and measures
-//! from just before the signal was sent: when a survivor first knew of no leader or of a newer term (*detected*), when
-//! a survivor led with a quorum (*elected*), and when a write that was begun after the kill was first acknowledged
-//! (*first write*). The first write is found by writes that are begun anew every few milliseconds, so that no
-//! client's waiting time hides the mesh's; what a patient client of the SDK saw is beside it (*client's gap*).
+//! Each trial waits until all nodes agree, then kills the leader with `kill -9` under a steady write load. It measures
+//! from just before the signal:
+//!
+//! - *detected*: a survivor first reports no leader, or a newer term.
+//! - *elected*: a survivor leads with a quorum.
+//! - *first write*: a write that started after the kill is acknowledged. A new probe write starts every few
+//!   milliseconds, so that client backoff does not inflate this time.
+//! - *client's gap*: the outage that a retrying SDK client sees.
 
 use std::{
     sync::{
@@ -25,20 +28,20 @@ use crate::{
     error::Doing as _,
 };
 
-/// A trial in which no write is acknowledged by then has failed.
-const GIVE_UP: Duration = Duration::from_secs(30);
+/// A trial fails if no write is acknowledged within this time.
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How often a survivor is asked who leads.
+/// Interval at which survivors are polled for the leader.
 const ASK_EVERY: Duration = Duration::from_millis(10);
 
-/// How often a write is begun after the kill, and how many may be under way.
+/// Interval between probe writes after the kill, and the maximum number in flight.
 const PROBE_EVERY: Duration = Duration::from_millis(20);
 const PROBES_MAX: usize = 64;
 
-/// Writers that write one after the other, all the time.
+/// Number of writers that each write continuously, one request at a time.
 const WRITERS: usize = 6;
 
-/// What to do.
+/// The parameters of the measurement.
 #[derive(Debug, Clone)]
 pub struct Plan {
     /// Leaders to kill.
@@ -49,12 +52,12 @@ pub struct Plan {
     pub environment: Vec<(String, String)>,
 }
 
-/// What one kill led to; times since just before the signal.
+/// The result of one kill. Times count from just before the signal.
 #[derive(Debug, Clone, Copy)]
 pub struct Trial {
-    /// Who was killed.
+    /// The killed leader.
     pub before: Leader,
-    /// Who led then.
+    /// The new leader.
     pub after: Leader,
     /// A survivor knew of no leader, or of a newer term.
     pub detected: Duration,
@@ -62,7 +65,7 @@ pub struct Trial {
     pub elected: Duration,
     /// A write begun after the kill was acknowledged.
     pub first_write: Duration,
-    /// The longest time in which a steady writer, retrying, got nothing acknowledged.
+    /// The longest time that a steady, retrying writer went without an acknowledgement.
     pub gap: Duration,
 }
 
@@ -83,8 +86,8 @@ impl Report {
             .unwrap_or_default()
     }
 
-    /// A table, in milliseconds, with median and maximum at the end.
-    pub fn told(&self) -> String {
+    /// Returns a table of times in milliseconds, ending with the median and the maximum.
+    pub fn summary(&self) -> String {
         let mut lines = vec![
             "| kill | node, term | detected | elected | first write | client's gap |".to_owned(),
             "|---|---|---|---|---|---|".to_owned(),
@@ -120,10 +123,10 @@ impl Report {
     }
 }
 
-/// Kills leaders, one after the other, and measures. Says after each what it found through `progress`.
+/// Kills one leader after another and measures each outage. Calls `progress` after each trial.
 ///
 /// # Errors
-/// Where a trial could not be done, or no write was acknowledged within 30 s of a kill.
+/// A trial cannot be run, or no write is acknowledged within 30 s of a kill.
 pub fn run(plan: &Plan, mut progress: impl FnMut(u32, &Trial)) -> Result<Report> {
     let mut mesh = Mesh::start(node_harness::Options {
         nodes: plan.nodes,
@@ -150,8 +153,8 @@ pub fn run(plan: &Plan, mut progress: impl FnMut(u32, &Trial)) -> Result<Report>
 }
 
 fn trial(mesh: &mut Mesh, runtime: &Runtime, cluster: &Cluster, client: &Client, load: &Load) -> Result<Trial> {
-    // Followers have caught up, and the load has found its way.
-    let before = runtime.block_on(cluster.wait_leader(client, 0, GIVE_UP))?;
+    // Wait until the followers have caught up and the writers have found the leader.
+    let before = runtime.block_on(cluster.wait_leader(client, 0, TIMEOUT))?;
     runtime.block_on(all_follow(cluster, client, before))?;
     std::thread::sleep(Duration::from_millis(500));
     let survivors: Vec<_> = cluster
@@ -162,7 +165,7 @@ fn trial(mesh: &mut Mesh, runtime: &Runtime, cluster: &Cluster, client: &Client,
         .collect();
     load.longest_us.store(0, Ordering::Relaxed);
     let watching = runtime.spawn(watch(client.clone(), survivors.clone(), before));
-    // The watchers are asking by now.
+    // Give the pollers time to start.
     std::thread::sleep(Duration::from_millis(50));
     let killed_at = Instant::now();
     mesh.kill(before.node)?;
@@ -176,11 +179,11 @@ fn trial(mesh: &mut Mesh, runtime: &Runtime, cluster: &Cluster, client: &Client,
             });
         }
     };
-    // A writer that waits longer than everybody else still counts.
+    // Give the slowest writer time to finish, so that its gap counts.
     std::thread::sleep(Duration::from_millis(1_500));
     let gap = Duration::from_micros(load.longest_us.load(Ordering::Relaxed));
     mesh.restart(before.node)?;
-    mesh.wait_ready(before.node, GIVE_UP)?;
+    mesh.wait_ready(before.node, TIMEOUT)?;
     Ok(Trial {
         before,
         after,
@@ -191,7 +194,7 @@ fn trial(mesh: &mut Mesh, runtime: &Runtime, cluster: &Cluster, client: &Client,
     })
 }
 
-/// The peers that are written to.
+/// Registers the peers that the writers update.
 async fn register(client: &Client) -> Result<()> {
     for id in (0..WRITERS)
         .map(|writer| format!("writer-{writer}"))
@@ -216,7 +219,7 @@ fn patch(id: &str, value: u64) -> PatchPeerRequest {
     }
 }
 
-/// Every node follows `leader`, and lags by less than a moment's writes.
+/// Waits until every node follows `leader` with little lag.
 async fn all_follow(cluster: &Cluster, client: &Client, leader: Leader) -> Result<()> {
     let start = Instant::now();
     loop {
@@ -238,17 +241,17 @@ async fn all_follow(cluster: &Cluster, client: &Client, leader: Leader) -> Resul
         if follow && spread < 1_000 {
             return Ok(());
         }
-        if start.elapsed() > GIVE_UP {
+        if start.elapsed() > TIMEOUT {
             return Err(Error::Late {
                 what: "all nodes to follow the leader".into(),
-                seconds: GIVE_UP.as_secs(),
+                seconds: TIMEOUT.as_secs(),
             });
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 
-/// Asks the survivors until one leads. Answers when the loss was detected, when that one led, and who it is.
+/// Polls the survivors until one leads. Returns the times of detection and election, and the new leader.
 async fn watch(client: Client, survivors: Vec<(u64, Endpoint)>, before: Leader) -> Result<(Instant, Instant, Leader)> {
     let mut watches = JoinSet::new();
     let detected = Arc::new(parking_lot::Mutex::new(None::<Instant>));
@@ -275,39 +278,39 @@ async fn watch(client: Client, survivors: Vec<(u64, Endpoint)>, before: Leader) 
             }
         });
     }
-    let first = tokio::time::timeout(GIVE_UP, watches.join_next()).await;
+    let first = tokio::time::timeout(TIMEOUT, watches.join_next()).await;
     let late = || Error::Late {
         what: "a survivor to lead".into(),
-        seconds: GIVE_UP.as_secs(),
+        seconds: TIMEOUT.as_secs(),
     };
     let (elected, leader) = first.ok().flatten().and_then(|joined| joined.ok()).ok_or_else(late)?;
     let detected = detected.lock().unwrap_or(elected);
     Ok((detected, elected, leader))
 }
 
-/// Begins a write every few milliseconds at each survivor in turn, until one is acknowledged. Answers when.
+/// Starts a write every few milliseconds, at each survivor in turn. Returns the time of the first acknowledgement.
 async fn probe(cluster: &Cluster, survivors: &[(u64, Endpoint)]) -> Result<Instant> {
     let start = Instant::now();
     let clients: Vec<_> = survivors
         .iter()
         .map(|(id, endpoint)| Ok((cluster.client_at(*id)?, endpoint.clone())))
         .collect::<Result<_>>()?;
-    let places = Arc::new(Semaphore::new(PROBES_MAX));
+    let permits = Arc::new(Semaphore::new(PROBES_MAX));
     let mut probes = JoinSet::new();
     let mut turn = 0_u64;
     let mut tick = tokio::time::interval(PROBE_EVERY);
     loop {
         tokio::select! {
             _ = tick.tick() => {
-                if start.elapsed() > GIVE_UP {
-                    return Err(Error::Late { what: "a write to be acknowledged".into(), seconds: GIVE_UP.as_secs() });
+                if start.elapsed() > TIMEOUT {
+                    return Err(Error::Late { what: "a write to be acknowledged".into(), seconds: TIMEOUT.as_secs() });
                 }
-                let Ok(place) = Arc::clone(&places).try_acquire_owned() else { continue };
+                let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else { continue };
                 turn += 1;
                 let which = usize::try_from(turn).unwrap_or(0) % clients.len().max(1);
                 let Some((client, endpoint)) = clients.get(which).cloned() else { continue };
                 probes.spawn(async move {
-                    let _place = place;
+                    let _permit = permit;
                     let options = CallOptions {
                         timeout: Some(Duration::from_secs(2)),
                         only: Some(endpoint),
@@ -329,7 +332,7 @@ async fn probe(cluster: &Cluster, survivors: &[(u64, Endpoint)]) -> Result<Insta
 /// Writers that never stop.
 struct Load {
     stop: Arc<AtomicBool>,
-    /// The longest that any writer waited for an acknowledgement, microseconds.
+    /// The longest time that any writer waited for an acknowledgement, in microseconds.
     longest_us: Arc<AtomicU64>,
 }
 
@@ -387,9 +390,9 @@ mod tests {
             trials: vec![trial(100), trial(900), trial(500)],
         };
         assert_eq!(report.worst(), Duration::from_millis(902));
-        let told = report.told();
-        assert!(told.contains("| 2 | 1, 2 → 3, 4 | 900 | 901 | 902 | 903 |"), "{told}");
-        assert!(told.contains("| median |  | 500 | 501 | 502 | 503 |"), "{told}");
-        assert!(told.ends_with("| max |  | 900 | 901 | 902 | 903 |"), "{told}");
+        let table = report.summary();
+        assert!(table.contains("| 2 | 1, 2 → 3, 4 | 900 | 901 | 902 | 903 |"), "{table}");
+        assert!(table.contains("| median |  | 500 | 501 | 502 | 503 |"), "{table}");
+        assert!(table.ends_with("| max |  | 900 | 901 | 902 | 903 |"), "{table}");
     }
 }

@@ -1,4 +1,4 @@
-//! What a run must have done to count. A run in which nothing happened proves nothing.
+//! Coverage requirements. A run in which too little happened proves nothing, and does not count.
 
 use std::collections::BTreeMap;
 
@@ -19,39 +19,40 @@ const NEVER: [&str; 8] = [
     "idempotency_key_expired",
 ];
 
-/// The least that has to succeed.
+/// The minimum counts that a run must reach.
 #[derive(Debug, Clone, Copy)]
-pub struct Least {
+pub struct Minimums {
     /// Operations of each kind.
     pub of_each_kind: usize,
     /// Reads at each node.
     pub reads_per_node: usize,
-    /// Operations between two faults that follow each other, and behind the last.
+    /// Operations between consecutive faults, and after the last one.
     pub between_faults: usize,
     /// Leaders killed.
     pub leaders_killed: usize,
-    /// Times that all were killed at once.
+    /// Kills of all nodes at once.
     pub all_killed: usize,
-    /// Times that leadership was handed over.
+    /// Leadership transfers.
     pub handed_over: usize,
     /// Nodes that joined, voted and left.
     pub joined: usize,
 }
 
-/// What was done.
+/// The counts that a run reached.
 #[derive(Debug, Clone, Default)]
-pub struct Done {
+pub struct Counts {
     /// Operations that succeeded, by kind.
     pub ok: BTreeMap<&'static str, usize>,
     /// Reads that succeeded, by node.
     pub reads: BTreeMap<u64, usize>,
-    /// Errors, by code; `?` behind those of unknown outcome.
+    /// Errors, by code. A `?` suffix marks an unknown outcome.
     pub errors: BTreeMap<String, usize>,
     /// Writes that took more than one request.
     pub repeated: usize,
-    /// Operations that were under way when a fault struck.
+    /// Operations that were in flight at a fault.
     pub under_way: usize,
-    /// Operations that succeeded and began in each gap: before the first fault, between two, behind the last.
+    /// Successful operations by the interval in which they began: before the first fault, between two, and after the
+    /// last.
     pub gaps: Vec<usize>,
 }
 
@@ -63,12 +64,12 @@ fn kind(call: Call) -> &'static str {
     }
 }
 
-/// Counts. `struck_us` are the moments at which nodes were killed.
-pub fn count(operations: &[Operation], struck_us: &[u64]) -> Done {
+/// Counts the operations. `struck_us` has the times at which nodes were killed.
+pub fn count(operations: &[Operation], struck_us: &[u64]) -> Counts {
     use crate::history::End;
-    let mut done = Done {
+    let mut done = Counts {
         gaps: vec![0; struck_us.len() + 1],
-        ..Done::default()
+        ..Counts::default()
     };
     for operation in operations {
         let until = operation.ended_us.unwrap_or(u64::MAX);
@@ -97,8 +98,8 @@ pub fn count(operations: &[Operation], struck_us: &[u64]) -> Done {
     done
 }
 
-/// Says what is missing, one sentence each. Empty where the run counts.
-pub fn check(done: &Done, nodes: &[u64], fired: &[Fired], least: &Least) -> Vec<String> {
+/// Returns one message for each unmet requirement. The run counts if there is none.
+pub fn check(done: &Counts, nodes: &[u64], fired: &[Fired], least: &Minimums) -> Vec<String> {
     let mut missing = Vec::new();
     let mut want = |what: String, got: usize, least: usize| {
         if got < least {
@@ -163,7 +164,7 @@ pub fn check(done: &Done, nodes: &[u64], fired: &[Fired], least: &Least) -> Vec<
         for code in [code.to_owned(), format!("{code}?")] {
             if let Some(times) = done.errors.get(&code) {
                 missing.push(format!(
-                    "a client was told `{code}` {times} times, which must not happen"
+                    "a client received `{code}` {times} times, which must not happen"
                 ));
             }
         }
@@ -177,7 +178,7 @@ mod tests {
     use crate::cluster::Leader;
     use crate::history::End;
 
-    const LEAST: Least = Least {
+    const MINIMUMS: Minimums = Minimums {
         of_each_kind: 1,
         reads_per_node: 1,
         between_faults: 1,
@@ -219,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_did_enough_counts_and_one_that_did_not_does_not() {
+    fn run_counts_only_if_it_meets_every_minimum() {
         let operations = [
             operation(0, Call::Read, 1),
             operation(15, Call::Write { to: 1 }, 2),
@@ -227,16 +228,16 @@ mod tests {
         ];
         let done = count(&operations, &[20]);
         assert_eq!((done.under_way, done.repeated, done.gaps.clone()), (1, 1, vec![2, 1]));
-        assert_eq!(check(&done, &[1], &[fired()], &LEAST), Vec::<String>::new());
-        assert_eq!(check(&done, &[1, 2], &[fired()], &LEAST).len(), 1, "no reads at node 2");
-        assert_eq!(check(&done, &[1], &[], &LEAST).len(), 1, "no fault fired");
+        assert_eq!(check(&done, &[1], &[fired()], &MINIMUMS), Vec::<String>::new());
+        assert_eq!(check(&done, &[1, 2], &[fired()], &MINIMUMS).len(), 1, "no reads at node 2");
+        assert_eq!(check(&done, &[1], &[], &MINIMUMS).len(), 1, "no fault fired");
         assert_eq!(
-            check(&count(&operations[..2], &[20]), &[1], &[fired()], &LEAST).len(),
+            check(&count(&operations[..2], &[20]), &[1], &[fired()], &MINIMUMS).len(),
             2,
             "no cas, none after"
         );
         let mut wrong = done;
         wrong.errors.insert("internal?".into(), 1);
-        assert_eq!(check(&wrong, &[1], &[fired()], &LEAST).len(), 1);
+        assert_eq!(check(&wrong, &[1], &[fired()], &MINIMUMS).len(), 1);
     }
 }

@@ -1,7 +1,7 @@
-//! What clients asked and what they were told, in the order in which it happened, on disk as it happens.
+//! The history of client requests and responses. It is written to disk as it happens.
 //!
-//! One JSON object a line. The place in the file is the order of time: an operation's `invoke` is written before its
-//! request is sent, and its end after the answer has come, both under one lock.
+//! Each line is one JSON object, and the lines are in real-time order. An operation's `invoke` is written before its
+//! request is sent, and its end after the response arrives, both under one lock.
 
 use std::{
     collections::BTreeMap,
@@ -16,31 +16,31 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Error, Result};
 
-/// The value of a register before anybody writes it.
+/// The value of a register before the first write.
 pub const INITIAL: u64 = 0;
 
-/// What is asked of a register.
+/// An operation on a register.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "call", rename_all = "lowercase")]
 pub enum Call {
-    /// What is it?
+    /// Reads the value.
     Read,
-    /// Set it, whatever it is.
+    /// Sets the value unconditionally.
     Write {
-        /// Written once only in a history.
+        /// The new value, unique in the history.
         to: u64,
     },
-    /// Set it where it is still `from` (known by its ETag).
+    /// Sets the value if it is still `from`, as checked by its ETag.
     Cas {
         /// The value seen before.
         from: u64,
-        /// Written once only in a history.
+        /// The new value, unique in the history.
         to: u64,
     },
 }
 
 impl Call {
-    /// What it writes, if it does.
+    /// Returns the value that it writes, if any.
     pub fn writes(&self) -> Option<u64> {
         match self {
             Self::Read => None,
@@ -49,33 +49,33 @@ impl Call {
     }
 }
 
-/// How an operation ended.
+/// The outcome of an operation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "lowercase")]
 pub enum End {
-    /// It was done.
+    /// It succeeded.
     Ok {
-        /// The register's value in the answer.
+        /// The register's value in the response.
         value: Option<u64>,
         /// The revision that gave the register this value.
         changed: u64,
-        /// The revision of the mesh that the answer shows.
+        /// The mesh's revision in the response.
         shown: Option<u64>,
-        /// Requests that it took; more than one where it was redirected or repeated.
+        /// Number of requests: more than one if it was redirected or retried.
         attempts: u32,
     },
-    /// It was not done, and never will be.
+    /// It did not take effect, and never will.
     Fail {
         /// The error code.
         code: String,
-        /// For people.
+        /// The error message.
         detail: String,
     },
-    /// It may have been done, may still be, or never.
+    /// The outcome is unknown: it may have taken effect, or may still.
     Info {
         /// The error code.
         code: String,
-        /// For people.
+        /// The error message.
         detail: String,
     },
 }
@@ -92,11 +92,11 @@ pub enum Event {
         invoke: u64,
         /// The client.
         process: u32,
-        /// The node that the client turns to first.
+        /// The node that the client tries first.
         node: u64,
         /// The register.
         key: String,
-        /// What is asked.
+        /// The request.
         #[serde(flatten)]
         call: Call,
     },
@@ -106,7 +106,7 @@ pub enum Event {
         at_us: u64,
         /// The operation.
         op: u64,
-        /// How.
+        /// The outcome.
         #[serde(flatten)]
         end: End,
     },
@@ -114,27 +114,27 @@ pub enum Event {
     Fault {
         /// Microseconds since the history began.
         at_us: u64,
-        /// What it did, and to whom.
+        /// A description of the fault and its target.
         fault: String,
     },
 }
 
-/// One operation, from both its lines.
+/// One operation, assembled from its two lines.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Operation {
     /// Its number.
     pub id: u64,
     /// The client.
     pub process: u32,
-    /// The node that the client turned to first.
+    /// The node that the client tried first.
     pub node: u64,
     /// The register.
     pub key: String,
-    /// What was asked.
+    /// The request.
     pub call: Call,
     /// The line at which it began, from 0.
     pub began: usize,
-    /// The line at which it ended, and how; absent where the history ends before it did.
+    /// The line at which it ended, and its outcome. `None` if the history ends first.
     pub ended: Option<(usize, End)>,
     /// Microseconds since the history began.
     pub began_us: u64,
@@ -143,12 +143,12 @@ pub struct Operation {
 }
 
 impl Operation {
-    /// Whether it is known to have been done.
+    /// Returns true if it is known to have succeeded.
     pub fn is_ok(&self) -> bool {
         matches!(self.ended, Some((_, End::Ok { .. })))
     }
 
-    /// The code of the error that it ended with.
+    /// Returns its error code, if any.
     pub fn code(&self) -> Option<&str> {
         match &self.ended {
             Some((_, End::Fail { code, .. } | End::Info { code, .. })) => Some(code),
@@ -168,7 +168,7 @@ impl History {
     /// Reads a recorded history. A last line that was cut off by a crash is left out.
     ///
     /// # Errors
-    /// Where the file cannot be read, or a line is no event.
+    /// The file cannot be read, or a line is not an event.
     pub fn read(path: &Path) -> Result<Self> {
         let failed = |error| Error::File {
             path: path.to_owned(),
@@ -189,7 +189,7 @@ impl History {
         Ok(Self { events })
     }
 
-    /// The operations, in the order in which they began.
+    /// Returns the operations in order of invocation.
     pub fn operations(&self) -> Vec<Operation> {
         let mut operations: Vec<Operation> = Vec::new();
         let mut places = BTreeMap::new();
@@ -228,7 +228,7 @@ impl History {
         operations
     }
 
-    /// When the nemesis struck, in microseconds, and what it did.
+    /// Returns each fault with its time in microseconds.
     pub fn faults(&self) -> Vec<(u64, String)> {
         let fault = |event: &Event| match event {
             Event::Fault { at_us, fault } => Some((*at_us, fault.clone())),
@@ -251,15 +251,15 @@ struct Inner {
     file: File,
     history: History,
     next: u64,
-    /// The first line that could not be written.
+    /// The first write error.
     failed: Option<std::io::Error>,
 }
 
 impl Recorder {
-    /// Begins a history in a new file at `path`.
+    /// Starts a history in a new file at `path`.
     ///
     /// # Errors
-    /// Where the file cannot be made.
+    /// The file cannot be created.
     pub fn create(path: &Path) -> Result<Self> {
         let file = File::create(path).map_err(|error| Error::File {
             path: path.to_owned(),
@@ -278,7 +278,7 @@ impl Recorder {
         })
     }
 
-    /// An operation is about to be sent. Answers its number.
+    /// Records that an operation is about to be sent. Returns its number.
     pub fn invoke(&self, process: u32, node: u64, key: &str, call: Call) -> u64 {
         let mut inner = self.inner.lock();
         let invoke = inner.next;
@@ -295,7 +295,7 @@ impl Recorder {
         invoke
     }
 
-    /// An operation has ended.
+    /// Records the end of an operation.
     pub fn end(&self, op: u64, end: End) {
         let mut inner = self.inner.lock();
         let event = Event::End {
@@ -306,7 +306,7 @@ impl Recorder {
         inner.push(event);
     }
 
-    /// The nemesis does something.
+    /// Records an action of the nemesis.
     pub fn fault(&self, fault: String) {
         let mut inner = self.inner.lock();
         let event = Event::Fault {
@@ -316,10 +316,10 @@ impl Recorder {
         inner.push(event);
     }
 
-    /// The history so far.
+    /// Returns the history so far.
     ///
     /// # Errors
-    /// Where a line of it could not be written to disk.
+    /// A line could not be written to disk.
     pub fn history(&self) -> Result<History> {
         let mut inner = self.inner.lock();
         match inner.failed.take() {
@@ -331,7 +331,7 @@ impl Recorder {
         }
     }
 
-    /// Taken under the lock, so that times grow with lines.
+    /// Returns the current time. Call it under the lock, so that times increase with lines.
     fn at_us(&self) -> u64 {
         u64::try_from(self.start.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
@@ -357,7 +357,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_recorded_is_what_is_read() {
+    fn history_round_trips_through_its_file() {
         let path = std::env::temp_dir().join(format!("meshkit-history-{}.jsonl", std::process::id()));
         let recorder = Recorder::create(&path).unwrap();
         let read = recorder.invoke(1, 2, "r-0", Call::Read);
@@ -389,7 +389,7 @@ mod tests {
         assert_eq!((operations[2].id, &operations[2].ended), (pending, &None));
         assert_eq!(history.faults().len(), 1);
 
-        // A line that a crash cut off is left out; one that is no event is named.
+        // A truncated last line is ignored, and an invalid line is reported with its number.
         let whole = std::fs::read_to_string(&path).unwrap();
         std::fs::write(&path, &whole[..whole.len() - 5]).unwrap();
         assert_eq!(History::read(&path).unwrap().events.len(), history.events.len() - 1);

@@ -1,7 +1,7 @@
-//! The registers: label `v` of peers that are registered as they are needed.
+//! The registers. Each is the label `v` of a peer that is registered on demand.
 //!
-//! Each register takes a bounded number of operations and is then replaced by a fresh one, so that its history can be
-//! judged, however long the run.
+//! Each register takes a bounded number of operations and is then replaced. This keeps the linearizability search
+//! feasible, however long the run.
 
 use std::{
     sync::{
@@ -18,14 +18,14 @@ use tokio::sync::{Mutex as AsyncMutex, mpsc};
 
 use crate::{history::INITIAL, register};
 
-/// Operations on one register; below what the search takes.
+/// Number of operations per register. It is below the search's limit.
 const OPERATIONS: u32 = 150;
 const _: () = assert!((OPERATIONS as usize) < register::OPERATIONS_MAX);
 
-/// Registers made ahead of need.
+/// Number of registers created in advance.
 const AHEAD: usize = 8;
 
-/// How long a client waits for a fresh register: as long as a cluster may take to come back.
+/// Timeout for a new register. It allows for the cluster's recovery from a fault.
 const FRESH_WITHIN: Duration = Duration::from_secs(30);
 
 /// The label that holds a register's value.
@@ -56,10 +56,9 @@ pub struct Keys {
 }
 
 impl Keys {
-    /// Makes the first registers, `width` of which are in use at any time, and more while clients use them up.
-    /// Ends making when it is dropped.
+    /// Creates `width` registers for concurrent use, and replaces them as clients use them up, until this is dropped.
     ///
-    /// Answers nothing where the mesh does not take the first ones.
+    /// Returns `None` if the first registers cannot be created in time.
     pub async fn start(client: Client, width: usize) -> Option<Self> {
         let (send, mut fresh) = mpsc::channel(AHEAD);
         tokio::spawn(make(client, send));
@@ -74,7 +73,8 @@ impl Keys {
         })
     }
 
-    /// A register for one operation; `any` picks among those in use. Nothing where no fresh one comes in time.
+    /// Returns a register for one operation; `any` selects among those in use. Returns `None` if no replacement arrives
+    /// in time.
     pub async fn take(&self, any: usize) -> Option<Arc<Key>> {
         loop {
             let (slot, key) = {
@@ -94,13 +94,13 @@ impl Keys {
         }
     }
 
-    /// A value that nobody has written.
+    /// Returns a value that has never been written.
     pub fn value(&self) -> u64 {
         self.values.fetch_add(1, Ordering::Relaxed)
     }
 }
 
-/// Registers peers until nobody wants them any more.
+/// Registers peers until the receiver is dropped.
 async fn make(client: Client, send: mpsc::Sender<Arc<Key>>) {
     for number in 0_u64.. {
         let id = format!("r-{number}");

@@ -1,19 +1,21 @@
-//! Workloads against built programs, what they saw, and whether that could be.
+//! Jepsen-style tests of the built programs: workloads, histories and checkers.
 //!
-//! A run starts a real mesh, lets clients read, write and compare-and-set registers through every node while a
-//! nemesis kills nodes, and records each call and its end in a [`history`]. Afterwards the history is judged:
-//! [`register`] searches an order that explains it (linearizability, by `porcupine-rs`), [`recency`] compares the
-//! revisions that answers carried, and [`trail`] holds the history against the audit trail. What a run must have
-//! done to count at all is in [`gates`].
+//! A run starts a real mesh. Clients read, write and compare-and-set registers through every node while a nemesis kills
+//! nodes. Each call and its outcome is recorded in a [`history`], which is checked afterwards:
+//!
+//! - [`register`] checks linearizability, with `porcupine-rs`.
+//! - [`recency`] checks the revisions in the responses.
+//! - [`trail`] compares the history with the audit trail.
+//! - [`gates`] checks that the run did enough to count.
 //!
 //! ```text
-//! meshkit-jepsen-style-tests run --seconds 60 --kills 5     a run, judged
-//! meshkit-jepsen-style-tests check HISTORY.jsonl            the judgement alone, on a recorded history
-//! meshkit-jepsen-style-tests failover --kills 20            how long until a write is acknowledged again
+//! meshkit-jepsen-style-tests run --seconds 60 --kills 5     run and check
+//! meshkit-jepsen-style-tests check HISTORY.jsonl            check a recorded history
+//! meshkit-jepsen-style-tests failover --kills 20            measure the write outage after a kill
 //! meshkit-jepsen-style-tests operators                      50 operators, approvals, mass drains, watches, audit
 //! ```
 //!
-//! Not here: how processes are started and killed (`node/harness`), simulated faults (`chaos/`).
+//! Process control is in `node/harness`, and simulated faults are in `chaos/`.
 
 pub mod cluster;
 mod error;

@@ -1,6 +1,6 @@
 //! `meshkit-jepsen-style-tests`: runs, checks and measures from the command line.
 //!
-//! Exit codes: 0 all is well · 1 something is wrong with the mesh, or the run does not count · 2 usage · 3 the run could not be done.
+//! Exit codes: 0 passed · 1 a violation, or the run does not count · 2 usage error · 3 the run could not be completed.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a program that reports")]
 
@@ -18,13 +18,13 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Let clients work on registers while leaders are killed, and judge what they saw.
+    /// Run a register workload while leaders are killed, and check its history.
     Run {
-        /// How long clients work.
+        /// Duration of the workload, in seconds.
         #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(5..=86_400))]
         seconds: u64,
-        /// Leaders to kill with `kill -9`; after every fourth, and at the end, all nodes are killed at once. Before each,
-        /// leadership is handed over, or a node joins, votes and leaves.
+        /// Number of leaders to kill with `kill -9`. After every fourth, and at the end, all nodes are killed at once.
+        /// Before each kill, leadership is transferred, or a node joins, votes and leaves.
         #[arg(long, default_value_t = 4)]
         kills: u32,
         /// Clients, spread over the nodes.
@@ -36,17 +36,17 @@ enum Command {
         /// The mean pause between two operations of a client, in milliseconds.
         #[arg(long, default_value_t = 20)]
         pause_ms: u64,
-        /// Decides what clients choose; random if absent.
+        /// Seed for the clients' choices; random by default.
         #[arg(long)]
         seed: Option<u64>,
-        /// Where history and verdict are kept.
+        /// Directory for the history and the verdict.
         #[arg(long, default_value = "./jepsen-run")]
         out: PathBuf,
         /// A setting of the nodes, such as MESHKIT_LOG__LEVEL=debug. Repeat for more.
         #[arg(long = "env", value_parser = setting)]
         environment: Vec<(String, String)>,
     },
-    /// Judge a recorded history again.
+    /// Check a recorded history again.
     Check {
         /// `history.jsonl` of a run.
         history: PathBuf,
@@ -59,21 +59,21 @@ enum Command {
         /// Nodes.
         #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(3..=9))]
         nodes: u16,
-        /// A first write that takes longer than this is a failure, in milliseconds.
+        /// Fail if a first write takes longer than this many milliseconds.
         #[arg(long, default_value_t = 5_000)]
         limit_ms: u64,
         /// A setting of the nodes, such as MESHKIT_RAFT__ELECTION_TIMEOUT_MIN_MS=500. Repeat for more.
         #[arg(long = "env", value_parser = setting)]
         environment: Vec<(String, String)>,
     },
-    /// Let many operators change, ask for, approve and watch at once, and judge what came of it; and measure at what rate.
+    /// Let many operators change, request, approve and watch concurrently. Check the results, and measure the rate.
     Operators(Operators),
 }
 
-/// How many do what, and for how long.
+/// Arguments of `operators`.
 #[derive(Debug, clap::Args)]
 struct Operators {
-    /// Operators, each a principal of their own.
+    /// Number of operators, each a separate principal.
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u16).range(10..=500))]
     operators: u16,
     /// Peers that they share.
@@ -82,22 +82,22 @@ struct Operators {
     /// Cluster records.
     #[arg(long, default_value_t = 24, value_parser = clap::value_parser!(u16).range(1..=900))]
     clusters: u16,
-    /// How long each phase is.
+    /// Duration of each phase, in seconds.
     #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u64).range(2..=3_600))]
     seconds: u64,
-    /// Pairs of a phase of plain changes and one with everything.
+    /// Number of rounds. Each has a phase of plain changes and a phase with the full workload.
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u16).range(0..=100))]
     rounds: u16,
-    /// Watch each node in each form in the counted phases, too: seven watches instead of three.
+    /// Also watch every node in every form during the measured phases: seven watches instead of three.
     #[arg(long)]
     watch_all: bool,
     /// Leave out the last phase, in which the leader is killed.
     #[arg(long)]
     no_kill: bool,
-    /// The least share of the plain rate that counts as enough, in percent.
+    /// Minimum rate of the full phases, in percent of the plain rate.
     #[arg(long, default_value_t = 80)]
     share: u8,
-    /// Decides what operators choose; random if absent.
+    /// Seed for the operators' choices; random by default.
     #[arg(long)]
     seed: Option<u64>,
     /// A setting of the nodes, such as MESHKIT_LOG__LEVEL=debug. Repeat for more.
@@ -106,7 +106,7 @@ struct Operators {
 }
 
 impl Operators {
-    /// True where all is well, and fast enough.
+    /// Returns true if the run found no violation and was fast enough.
     fn run(self) -> Result<bool, Error> {
         let plan = operators::Plan {
             operators: self.operators.into(),
@@ -120,7 +120,7 @@ impl Operators {
             environment: self.environment,
         };
         let verdict = operators::run(&plan, false, |line| eprintln!("{line}"))?;
-        print!("{}", verdict.told());
+        print!("{}", verdict.summary());
         let enough = f64::from(self.share) / 100.0;
         Ok(verdict.is_good() && verdict.ratio().is_none_or(|ratio| ratio >= enough))
     }
@@ -142,7 +142,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// True where all is well.
+/// Runs a command. Returns true if it passed.
 fn act(command: Command) -> Result<bool, Error> {
     match command {
         Command::Run {
@@ -167,7 +167,7 @@ fn act(command: Command) -> Result<bool, Error> {
                 out,
                 environment,
             })?;
-            print!("{}", verdict.told());
+            print!("{}", verdict.summary());
             Ok(verdict.is_good())
         }
         Command::Check { history } => {
@@ -204,7 +204,7 @@ fn act(command: Command) -> Result<bool, Error> {
                     );
                 },
             )?;
-            println!("{}", report.told());
+            println!("{}", report.summary());
             Ok(report.worst() < limit)
         }
     }

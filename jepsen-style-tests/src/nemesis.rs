@@ -1,5 +1,4 @@
-//! Faults: the leader is killed, or everybody is; and what operators do on an ordinary day: leadership is handed over, a
-//! node joins, votes and goes.
+//! Faults: kills of the leader or of all nodes, leadership transfers, and a node that joins, votes and leaves.
 
 use std::time::{Duration, Instant};
 
@@ -16,61 +15,61 @@ use crate::{
     history::Recorder,
 };
 
-/// How long a new leader may take before the run is given up: far above what is promised, so that being late is
-/// measured and not taken for a broken run.
+/// Timeout for a new leader. It is far above the promised time, so that a slow election is measured instead of aborting
+/// the run.
 const LEADER_WITHIN: Duration = Duration::from_secs(30);
 
-/// How long a node that was started again may take to be ready.
+/// Timeout for a restarted node to become ready.
 const READY_WITHIN: Duration = Duration::from_secs(45);
 
-/// Between two attempts at what is refused while the cluster is busy with something else.
+/// Delay between attempts at a command that the cluster rejects temporarily.
 const AGAIN_AFTER: Duration = Duration::from_millis(200);
 
 /// One kind of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// `kill -9` of the leader; it is started again after the others have a new one.
+    /// `kill -9` of the leader. It is restarted after the others have elected a new one.
     KillLeader,
-    /// `kill -9` of all nodes at once; then all are started again.
+    /// `kill -9` of all nodes at once, followed by a restart of all.
     KillAll,
-    /// Leadership is handed to another node.
+    /// Leadership is transferred to another node.
     HandOver,
-    /// A new node is invited, joins, is made a voter, and is taken out again for good.
+    /// A new node is invited, joins, is promoted to voter, and is removed.
     JoinAndLeave,
 }
 
 /// A fault that fired.
 #[derive(Debug, Clone, Copy)]
 pub struct Fired {
-    /// Which.
+    /// The kind of fault.
     pub fault: Fault,
-    /// Who led before.
+    /// The leader before the fault.
     pub before: Leader,
-    /// Who leads now.
+    /// The leader after the fault.
     pub after: Leader,
 }
 
-/// Brings faults about.
+/// Injects faults.
 pub struct Nemesis<'a> {
     /// The processes.
     pub mesh: &'a mut Mesh,
-    /// Where they are.
+    /// The nodes' endpoints.
     pub cluster: &'a Cluster,
-    /// A client of its own.
+    /// The nemesis's own client.
     pub client: &'a Client,
-    /// What it does is written here.
+    /// The history, which also records the faults.
     pub recorder: &'a Recorder,
-    /// Runs what is asynchronous.
+    /// The runtime for asynchronous calls.
     pub runtime: &'a Handle,
-    /// How many nodes have joined and left.
+    /// Number of nodes that have joined and left.
     pub joined: u64,
 }
 
 impl Nemesis<'_> {
-    /// Strikes, and sees to it that everybody is back before it returns.
+    /// Injects a fault, and returns once all nodes are back.
     ///
     /// # Errors
-    /// Where a process cannot be killed or started, or the cluster does not come back.
+    /// A process cannot be killed or started, or the cluster does not recover.
     pub fn strike(&mut self, fault: Fault, rng: &mut StdRng) -> Result<Fired> {
         let before = self.leader(0)?;
         let after = match fault {
@@ -97,7 +96,7 @@ impl Nemesis<'_> {
         }
         self.recorder.fault(format!("{killed:?} are gone"));
         if !all {
-            // Started again only after the others went on without it, a while longer each time.
+            // Restart the node only after the others have elected a new leader, plus a random delay.
             let next = self.leader(before.term)?;
             self.recorder
                 .fault(format!("node {} leads term {}", next.node, next.term));
@@ -133,7 +132,7 @@ impl Nemesis<'_> {
         Ok(after)
     }
 
-    /// The clients do not know of the new node: what it does for them is to vote.
+    /// Adds a node, promotes it and removes it. Clients never connect to it, so it only votes.
     fn join_and_leave(&mut self) -> Result<Leader> {
         self.joined += 1;
         let node = self.joined + u64::try_from(self.cluster.nodes().len()).unwrap_or(u64::MAX);
@@ -144,17 +143,17 @@ impl Nemesis<'_> {
         self.recorder.fault(format!("node {node} is invited"));
         self.mesh.mesh(["members", "invite", &number, "--out", &file]).ok()?;
         self.mesh.join(node, &token)?;
-        self.insist(&["members", "promote", &number])?;
+        self.retry(&["members", "promote", &number])?;
         self.recorder.fault(format!("node {node} votes"));
-        self.insist(&["members", "remove", &number, "--yes"])?;
+        self.retry(&["members", "remove", &number, "--yes"])?;
         self.mesh.wait_ended(node, READY_WITHIN)?;
         self.mesh.forget(node)?;
         self.recorder.fault(format!("node {node} is removed, and gone"));
         self.leader(0)
     }
 
-    /// A command that is refused for a while: the new node has to be there and to catch up, or a leader to be elected.
-    fn insist(&self, arguments: &[&str]) -> Result<()> {
+    /// Retries a command until it succeeds. It may be rejected while the new node catches up, or during an election.
+    fn retry(&self, arguments: &[&str]) -> Result<()> {
         let start = Instant::now();
         loop {
             let ran = self.mesh.mesh(arguments);

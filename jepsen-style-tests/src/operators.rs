@@ -1,12 +1,14 @@
-//! Many operators at once: what they change, ask for and approve is carried out once each, is in the audit trail, and is
-//! seen by everybody who watches; and the rate at which they do it, beside the rate of plain changes alone.
+//! A workload of many concurrent operators.
 //!
-//! One run has phases. In *plain* ones, operators with a token each change peers that they share: with ETags and
-//! without, some twice with one idempotency key. In *full* ones the same operators do the same, and ask for mass drains
-//! and edits of clusters and settings that others of them have to approve, while every node is watched in every form.
-//! Plain and full phases alternate, so that whatever else the machine does hits both. Last comes a full phase in which the
-//! leader is killed. Then the [`journal`] of what operators were told is held against the trail ([`book`]), and
-//! both against what the watchers saw ([`check`]).
+//! It checks that each change, request and approval is applied once, is in the audit trail, and reaches every watcher.
+//! It also compares the rate of the full workload with that of plain changes.
+//!
+//! A run has phases. In *plain* phases, operators change shared peers, with and without ETags, and sometimes twice
+//! under one idempotency key. In *full* phases they also request mass drains and edits of clusters and settings, which
+//! other operators must approve. Watchers then follow the nodes in every form.
+//!
+//! Plain and full phases alternate, so that other load on the machine affects both. In a final full phase, the leader
+//! is killed. Then [`check`] compares the operators' [`journal`], the audit trail ([`book`]) and the watchers' events.
 
 mod asks;
 pub mod book;
@@ -38,15 +40,15 @@ use crate::{Error, Result, cluster::Cluster, error::Doing as _};
 
 pub use check::{Evidence, check};
 pub use phase::Phase;
-use stage::Stage;
+use stage::SharedState;
 
-/// How long the nodes may take to agree in the end.
+/// Timeout for the nodes to agree at the end.
 const SETTLE_WITHIN: Duration = Duration::from_secs(60);
 
-/// How many mass drains run at once.
+/// Number of concurrent mass drains.
 const MASS_DRAINS: usize = 2;
 
-/// What to do.
+/// The parameters of a run.
 #[derive(Debug, Clone)]
 pub struct Plan {
     /// Operators, each with a token and a client.
@@ -55,42 +57,42 @@ pub struct Plan {
     pub peers: usize,
     /// Cluster records that the peers are spread over.
     pub clusters: usize,
-    /// How long a phase is.
+    /// Duration of each phase.
     pub length: Duration,
     /// Pairs of a plain and a full phase.
     pub rounds: usize,
-    /// Whether each node is watched in each form in the counted phases, too, as it is while the leader is killed. Otherwise
-    /// everything is watched as messages at one, as events at another, and the trail at the third.
+    /// If true, every node is watched in every form in the measured phases too, as in the kill phase. Otherwise one
+    /// node is watched over gRPC, one over server-sent events, and one for the audit trail.
     pub at_each: bool,
-    /// Whether there is a last, full phase in which the leader is killed.
+    /// If true, a final full phase kills the leader.
     pub kill: bool,
-    /// Decides what operators choose. Runs are not repeatable: the machine's timing is part of them.
+    /// Seed for the operators' choices. Runs are not repeatable, because they depend on timing.
     pub seed: u64,
     /// Settings of the nodes.
     pub environment: Vec<(String, String)>,
 }
 
-/// What came of it.
+/// The result of a run.
 pub struct Verdict {
     /// The phases, in order.
     pub phases: Vec<Phase>,
-    /// What is known.
+    /// The collected evidence.
     pub evidence: Evidence,
-    /// What is wrong, one entry each. Empty where all is well.
+    /// The violations found.
     pub violations: Vec<String>,
-    /// What the run should have done and did not. Empty where it counts.
+    /// The unmet coverage requirements. The run counts only if there are none.
     pub missing: Vec<String>,
-    /// The records of the trail, where the plan asked to keep them.
+    /// The audit records, if the caller asked to keep them.
     pub trail: Vec<AuditRecord>,
 }
 
 impl Verdict {
-    /// Whether the run counts and found nothing wrong.
+    /// Returns true if the run counts and found no violation.
     pub fn is_good(&self) -> bool {
         self.violations.is_empty() && self.missing.is_empty()
     }
 
-    /// The rate of each full phase, as a share of the rate of the plain one right before it.
+    /// Returns the rate of each full phase, divided by the rate of the plain phase before it.
     pub fn ratios(&self) -> Vec<f64> {
         let pairs = self.phases.windows(2).filter_map(|two| match two {
             [plain, full] if plain.name == phase::PLAIN && full.name == phase::FULL => Some(full.rate() / plain.rate()),
@@ -99,13 +101,15 @@ impl Verdict {
         pairs.collect()
     }
 
-    /// The median of [`Verdict::ratios`]: a phase in which the machine did something else counts no more than others.
+    /// Returns the median of [`Verdict::ratios`], which discounts phases disturbed by other load.
     pub fn ratio(&self) -> Option<f64> {
         median(self.ratios())
     }
 
-    /// Processor time for a change in plain phases, of nodes, operators and watchers together, as a share of that in full
-    /// ones: the ratio of the rates where processors are all there is to wait for, and nobody else uses them. Medians.
+    /// Returns the median CPU time per change in plain phases, divided by that in full phases.
+    ///
+    /// It includes nodes, operators and watchers. It equals the ratio of the rates on an otherwise idle, CPU-bound
+    /// machine.
     pub fn cpu_ratio(&self) -> Option<f64> {
         let of = |name: &str| {
             let phases = self.phases.iter().filter(|phase| phase.name == name);
@@ -118,8 +122,8 @@ impl Verdict {
         Some(of(phase::PLAIN)? / of(phase::FULL)?)
     }
 
-    /// The verdict in words.
-    pub fn told(&self) -> String {
+    /// Returns the verdict as text.
+    pub fn summary(&self) -> String {
         let mut text = String::from(
             "| phase | s | acknowledged/s | all revisions/s | CPU us each: nodes | operators and watchers |\n|---|---|---|---|---|---|\n",
         );
@@ -137,7 +141,7 @@ impl Verdict {
             let each = each.join(", ");
             let _ = writeln!(
                 text,
-                "\nfull beside plain: {ratio:.2} ({each}); by processor time {cpu:.2}\n"
+                "\nfull to plain: {ratio:.2} ({each}); by processor time {cpu:.2}\n"
             );
         }
         for (what, times) in counts(&self.evidence) {
@@ -164,19 +168,19 @@ fn median(mut values: Vec<f64>) -> Option<f64> {
     Some((low + high) / 2.0)
 }
 
-/// What happened, counted.
+/// Counts the events of a run by kind.
 fn counts(evidence: &Evidence) -> BTreeMap<String, usize> {
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
     for entry in &evidence.journal {
         let what = match &entry.end {
             journal::End::Done { replayed: true, .. }
             | journal::End::Staged { replayed: true, .. }
-            | journal::End::Rejected { replayed: true, .. } => "answered again from the first attempt".to_owned(),
+            | journal::End::Rejected { replayed: true, .. } => "replayed from the first attempt".to_owned(),
             journal::End::Done { .. } => format!("done: {}", entry.action),
-            journal::End::Staged { .. } => format!("waits: {}", entry.action),
+            journal::End::Staged { .. } => format!("staged: {}", entry.action),
             journal::End::Rejected { code, .. } => format!("rejected: {code}"),
             journal::End::Refused => "refused: scope_missing".to_owned(),
-            journal::End::Failed { code } => format!("not carried out: {code}"),
+            journal::End::Failed { code } => format!("failed: {code}"),
             journal::End::Unknown { code } => format!("unknown: {code}"),
         };
         *counts.entry(what).or_default() += 1;
@@ -190,19 +194,19 @@ fn counts(evidence: &Evidence) -> BTreeMap<String, usize> {
     counts.insert("mass drains that succeeded".to_owned(), masses);
     counts.insert("peers drained by them".to_owned(), peers);
     for watched in &evidence.watched {
-        *counts.entry(format!("told: {}", watched.name)).or_default() += watched.told.len();
-        *counts.entry("streams that were taken up again".to_owned()).or_default() +=
+        *counts.entry(format!("received: {}", watched.name)).or_default() += watched.received.len();
+        *counts.entry("streams resumed".to_owned()).or_default() +=
             usize::try_from(watched.interrupted).unwrap_or(usize::MAX);
     }
     counts.insert("audit records".to_owned(), evidence.book.trail.len());
     counts
 }
 
-/// Starts a mesh, lets the operators work, and judges. `keep`: whether the verdict is to hold the trail's records.
+/// Starts a mesh, runs the operators, and checks the result. If `keep` is true, the verdict includes the audit records.
 ///
 /// # Errors
-/// Where the run could not be done. What it found wrong is in the verdict.
-pub fn run(plan: &Plan, keep: bool, say: impl Fn(&str)) -> Result<Verdict> {
+/// The run could not be completed. Violations are in the verdict instead.
+pub fn run(plan: &Plan, keep: bool, progress: impl Fn(&str)) -> Result<Verdict> {
     let mut mesh = Mesh::start(node_harness::Options {
         nodes: 3,
         environment: plan.environment.clone(),
@@ -218,24 +222,24 @@ pub fn run(plan: &Plan, keep: bool, say: impl Fn(&str)) -> Result<Verdict> {
         people::People::invite(&mesh, plan.operators)?
     };
     let root = people.root.client.clone();
-    let stage = runtime.block_on(Stage::set(&root, plan.peers, plan.clusters, MASS_DRAINS))?;
+    let stage = runtime.block_on(SharedState::set(&root, plan.peers, plan.clusters, MASS_DRAINS))?;
     let mut work = phase::Work::new(Arc::new(stage), people, plan.seed);
     let (mut phases, mut watched) = (Vec::new(), Vec::new());
     for _ in 0..plan.rounds {
-        say("plain changes");
+        progress("plain changes");
         phases.push(runtime.block_on(work.plain(&mesh, plan.length))?);
-        say("everything");
-        let (phase, told) = runtime.block_on(work.full(&mesh, &cluster, plan.at_each, plan.length))?;
+        progress("full workload");
+        let (phase, received) = runtime.block_on(work.full(&mesh, &cluster, plan.at_each, plan.length))?;
         phases.push(phase);
-        watched.extend(told);
+        watched.extend(received);
     }
     if plan.kill {
-        say("everything, and the leader is killed");
-        let (phase, told) = work.killed(&mut mesh, &cluster, &runtime, plan.length)?;
+        progress("full workload with a leader kill");
+        let (phase, received) = work.killed(&mut mesh, &cluster, &runtime, plan.length)?;
         phases.push(phase);
-        watched.extend(told);
+        watched.extend(received);
     }
-    say("reading the trail");
+    progress("reading the trail");
     let mut trail = Vec::new();
     let evidence = runtime.block_on(gather(
         &root,
@@ -270,18 +274,18 @@ pub fn run(plan: &Plan, keep: bool, say: impl Fn(&str)) -> Result<Verdict> {
     })
 }
 
-/// Everything that is there in the end.
+/// Collects the evidence at the end of a run.
 async fn gather(
     root: &Client,
     cluster: &Cluster,
     journal: Vec<journal::Entry>,
-    watched: Vec<watchers::Watched>,
+    watched: Vec<watchers::WatchLog>,
     killed: bool,
     mut keep: impl FnMut(AuditRecord),
 ) -> Result<Evidence> {
     cluster.wait_settled(root, SETTLE_WITHIN).await?;
     let left = left(root).await?;
-    let mut book = book::Book::default();
+    let mut book = book::TrailIndex::default();
     book::read(root, |record| {
         book.take(&record);
         keep(record);
@@ -296,11 +300,11 @@ async fn gather(
     })
 }
 
-/// The records that there are, by kind, each list at its revision.
-async fn left(root: &Client) -> Result<Vec<check::Left>> {
+/// Lists the remaining records of each kind, each list with its revision.
+async fn left(root: &Client) -> Result<Vec<check::FinalList>> {
     macro_rules! list {
         ($kind:literal $call:ident $request:ident) => {{
-            let mut left = check::Left::new($kind);
+            let mut left = check::FinalList::new($kind);
             let mut cursor = String::new();
             loop {
                 let request = $request {
@@ -308,7 +312,7 @@ async fn left(root: &Client) -> Result<Vec<check::Left>> {
                     cursor,
                     ..$request::default()
                 };
-                let page = root.$call(request).await.doing("listing what there is")?.message;
+                let page = root.$call(request).await.doing("listing records")?.message;
                 left.revision = page.revision;
                 let items = page.items.into_iter().map(|item| (item.id, (item.version, item.etag)));
                 left.records.extend(items);
@@ -323,7 +327,7 @@ async fn left(root: &Client) -> Result<Vec<check::Left>> {
         .get_config(GetConfigRequest {})
         .await
         .doing("reading the settings")?;
-    let mut settings = check::Left::new("config");
+    let mut settings = check::FinalList::new("config");
     settings.revision = config.meta.revision.unwrap_or(0);
     let config = config.message;
     settings
@@ -338,14 +342,14 @@ async fn left(root: &Client) -> Result<Vec<check::Left>> {
     ])
 }
 
-/// All nodes have the same state at the same revision.
+/// Checks that all nodes have the same state at the same revision.
 async fn same_digests(cluster: &Cluster, root: &Client) -> Result<Option<String>> {
     let statuses = cluster.wait_settled(root, SETTLE_WITHIN).await?;
     let digests: BTreeSet<_> = statuses.iter().map(|(_, status)| &status.digest).collect();
     Ok((digests.len() != 1).then(|| format!("the nodes' digests are {digests:?}")))
 }
 
-/// What a run has to have done to count: everything of what it is about, at least once.
+/// Returns the kinds of events that a run must have at least once, but did not.
 fn missing(plan: &Plan, evidence: &Evidence) -> Vec<String> {
     let counts = counts(evidence);
     let mut wanted = vec![
@@ -358,9 +362,9 @@ fn missing(plan: &Plan, evidence: &Evidence) -> Vec<String> {
         "done: peers.deregister",
         "done: approvals.approve",
         "done: approvals.reject",
-        "waits: peers.drain_many",
-        "waits: config.set",
-        "waits: clusters.apply",
+        "staged: peers.drain_many",
+        "staged: config.set",
+        "staged: clusters.apply",
         "requests for approval: Approved",
         "requests for approval: Rejected",
         "mass drains that succeeded",
@@ -368,10 +372,10 @@ fn missing(plan: &Plan, evidence: &Evidence) -> Vec<String> {
         "rejected: etag_mismatch",
         "rejected: idempotency_key_reused",
         "rejected: approval_finished",
-        "answered again from the first attempt",
+        "replayed from the first attempt",
         "refused: scope_missing",
     ];
-    // Nothing runs out before a minute has gone by.
+    // Approval requests expire only after a minute.
     if plan.length.saturating_mul(u32::try_from(plan.rounds).unwrap_or(1)) > Duration::from_secs(45) {
         wanted.push("requests for approval: Expired");
     }

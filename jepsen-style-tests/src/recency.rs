@@ -1,19 +1,19 @@
-//! Whether answers are as new as they must be, by the revisions that they carry.
+//! Checks that responses are recent enough, using the revisions that they carry.
 //!
-//! A second judgement beside the search of [`crate::register`]: it needs no search, so it has no limit, and it looks
-//! across registers. Whatever begins after an answer has come must show at least what that answer showed, and a write
-//! must come after it.
+//! This complements the search in [`crate::register`]. It needs no search, so it has no size limit, and it compares
+//! across registers. An operation that starts after a response must see at least that response's revision. A write must
+//! get a later one.
 
 use crate::history::{Call, End, Operation};
 
-/// Says what is wrong, one sentence each. Empty where all is well.
+/// Returns one message for each violation.
 pub fn check(operations: &[Operation]) -> Vec<String> {
     let mut complaints = Vec::new();
     let done = |operation: &Operation| match &operation.ended {
         Some((line, End::Ok { changed, shown, .. })) => Some((*line, *changed, *shown)),
         Some((_, End::Fail { .. } | End::Info { .. })) | None => None,
     };
-    // What was known at the end of which line: the newest revision that any answer had shown.
+    // For each line of the history, the newest revision that any response had shown by then.
     let mut known: Vec<(usize, u64, u64)> = operations
         .iter()
         .filter_map(|operation| {
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_that_grow_are_fine_and_concurrent_ones_may_cross() {
+    fn increasing_and_concurrent_responses_are_accepted() {
         let fine = [
             operation(0, (0, 3), Call::Write { to: 1 }, 10, 10),
             operation(1, (1, 2), Call::Read, 4, 9),
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_answer_is_seen_across_registers() {
+    fn stale_response_is_detected_across_registers() {
         let stale = [
             operation(0, (0, 1), Call::Write { to: 1 }, 10, 10),
             operation(1, (2, 3), Call::Read, 4, 9),

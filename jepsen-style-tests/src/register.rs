@@ -1,8 +1,8 @@
-//! Whether there is an order that explains what was seen of a register: linearizability.
+//! Checks that the history of each register is linearizable.
 //!
-//! Each register is judged for itself. Values are written once only, so that a read names the write that it saw. An
-//! operation whose outcome is unknown may take effect at any time after it began; one that failed never does, and a
-//! compare-and-set that was refused saw that the value was another one.
+//! Each register is checked separately. Each value is written only once, so a read identifies the write that it saw. An
+//! operation with an unknown outcome may take effect at any time after it began, and a failed one never does. A
+//! rejected compare-and-set observed a different value.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -10,24 +10,25 @@ use porcupine_rs::{CheckResult, Model, Operation as Step, check_operations_timeo
 
 use crate::history::{Call, End, INITIAL, Operation};
 
-/// Above this a search may take for ever; a history with more on one register is not judged, which is a failure.
+/// Maximum number of operations per register. A longer history could make the search run for ever, so it counts as a
+/// failure.
 pub const OPERATIONS_MAX: usize = 200;
 
-/// How long one search may take; a search that does not end is a failure.
+/// Timeout for one search. A timeout counts as a failure.
 const SEARCH_MAX: Duration = Duration::from_secs(30);
 
-/// What a register does, as the search sees it.
+/// An operation in the register model.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Effect {
-    /// It was seen as this; `None` where it was not there at all.
+    /// A read returned this value, or `None` if the register did not exist.
     Saw(Option<u64>),
-    /// It became this.
+    /// The value was set.
     Set(u64),
-    /// It was `from` and became `to`.
+    /// The value was `from` and became `to`.
     Swapped { from: u64, to: u64 },
-    /// It was seen to be something else.
+    /// The value was observed to differ from this one.
     Differed(u64),
-    /// If it was `from`, it became `to`.
+    /// If the value was `from`, it became `to`.
     MaySwap { from: u64, to: u64 },
 }
 
@@ -54,29 +55,29 @@ impl Model for Register {
     }
 }
 
-/// A register whose history nothing explains, or that could not be judged.
+/// A register whose history is not linearizable, or could not be checked.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
     /// The register.
     pub key: String,
-    /// What is wrong.
+    /// The problem.
     pub what: String,
-    /// The operations up to the one that made it wrong, one a line.
+    /// The operations up to the first violation, one per line.
     pub history: Vec<String>,
 }
 
-/// Judges every register of a history. Empty where all is well.
+/// Checks every register of a history, and returns the violations.
 pub fn check(operations: &[Operation]) -> Vec<Violation> {
     let mut keys: BTreeMap<&str, Vec<&Operation>> = BTreeMap::new();
     for operation in operations {
         keys.entry(&operation.key).or_default().push(operation);
     }
     keys.into_iter()
-        .filter_map(|(key, operations)| judge(key, &operations))
+        .filter_map(|(key, operations)| check_register(key, &operations))
         .collect()
 }
 
-fn judge(key: &str, operations: &[&Operation]) -> Option<Violation> {
+fn check_register(key: &str, operations: &[&Operation]) -> Option<Violation> {
     let violation = |what: String, shown: Vec<String>| {
         Some(Violation {
             key: key.to_owned(),
@@ -86,7 +87,7 @@ fn judge(key: &str, operations: &[&Operation]) -> Option<Violation> {
     };
     if operations.len() > OPERATIONS_MAX {
         let what = format!(
-            "{} operations are more than can be judged ({OPERATIONS_MAX})",
+            "{} operations are more than can be checked ({OPERATIONS_MAX})",
             operations.len()
         );
         return violation(what, Vec::new());
@@ -95,20 +96,21 @@ fn judge(key: &str, operations: &[&Operation]) -> Option<Violation> {
         CheckResult::Ok => None,
         CheckResult::Unknown => violation(
             format!("undecided after {} s; that counts as a failure", SEARCH_MAX.as_secs()),
-            operations.iter().map(|operation| told(operation)).collect(),
+            operations.iter().map(|operation| describe(operation)).collect(),
         ),
         CheckResult::Illegal => {
             let cut = first_illegal(operations);
             let until = operations.iter().filter(|operation| operation.began <= cut);
             violation(
                 "no order explains these operations".to_owned(),
-                until.map(|operation| told(operation)).collect(),
+                until.map(|operation| describe(operation)).collect(),
             )
         }
     }
 }
 
-/// The line of the history with which it became inexplicable: more lines only make it worse.
+/// Returns the first line at which the history is not linearizable. A binary search works, because later lines cannot
+/// repair it.
 fn first_illegal(operations: &[&Operation]) -> usize {
     let mut ends: Vec<usize> = operations
         .iter()
@@ -119,14 +121,14 @@ fn first_illegal(operations: &[&Operation]) -> usize {
     ends.get(explained).copied().unwrap_or(usize::MAX)
 }
 
-/// Judges what had happened up to line `cut`.
+/// Checks the history up to line `cut`.
 fn verdict(operations: &[&Operation], cut: usize) -> CheckResult {
     let began = operations.iter().filter(|operation| operation.began <= cut);
     let steps: Vec<Step<Register>> = began.filter_map(|operation| step(operation, cut)).collect();
     check_operations_timeout(&steps, SEARCH_MAX)
 }
 
-/// An operation as the search sees it; absent where it says nothing.
+/// Converts an operation to a model step. Returns `None` if it constrains nothing.
 fn step(operation: &Operation, cut: usize) -> Option<Step<Register>> {
     let place = |line: usize| i64::try_from(line).unwrap_or(i64::MAX - 1);
     let ended = operation.ended.as_ref().filter(|(line, _)| *line <= cut);
@@ -147,7 +149,7 @@ fn step(operation: &Operation, cut: usize) -> Option<Step<Register>> {
 fn done(call: Call, value: Option<u64>) -> Effect {
     match call {
         Call::Read => Effect::Saw(value),
-        // The answer shows the record as the write left it.
+        // The response must show the value that was written.
         Call::Write { to } | Call::Cas { to, .. } if value != Some(to) => Effect::Saw(None),
         Call::Write { to } => Effect::Set(to),
         Call::Cas { from, to } => Effect::Swapped { from, to },
@@ -156,7 +158,7 @@ fn done(call: Call, value: Option<u64>) -> Effect {
 
 fn refused(call: Call, code: &str) -> Option<Effect> {
     match (call, code) {
-        // Registers are made before they are used, and stay.
+        // Registers are created before use and never removed.
         (_, "not_found") => Some(Effect::Saw(None)),
         (Call::Cas { from, .. }, "etag_mismatch") => Some(Effect::Differed(from)),
         (Call::Read | Call::Write { .. } | Call::Cas { .. }, _) => None,
@@ -171,7 +173,7 @@ fn perhaps(call: Call) -> Option<Effect> {
     }
 }
 
-fn told(operation: &Operation) -> String {
+fn describe(operation: &Operation) -> String {
     let call = match operation.call {
         Call::Read => "read".to_owned(),
         Call::Write { to } => format!("write {to}"),
@@ -197,7 +199,7 @@ fn told(operation: &Operation) -> String {
 mod tests {
     use super::*;
 
-    /// An operation by hand: `lines` are where it began and ended.
+    /// Builds an operation. `lines` are its start and end.
     fn operation(process: u32, lines: (usize, usize), call: Call, end: End) -> Operation {
         Operation {
             id: u64::from(process),
@@ -249,7 +251,7 @@ mod tests {
             operation(3, (7, 8), Call::Cas { from: 1, to: 3 }, fail("etag_mismatch")),
         ];
         assert_eq!(check(&concurrent), vec![]);
-        // A write of unknown outcome may take effect late, or never.
+        // A write with an unknown outcome may take effect late, or never.
         let late = [
             operation(1, (0, 1), W1, info()),
             operation(2, (2, 3), READ, ok(0)),
@@ -329,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn too_many_operations_on_one_register_are_not_passed_over() {
+    fn too_many_operations_on_one_register_are_a_failure() {
         let many: Vec<_> = (0..=OPERATIONS_MAX)
             .map(|n| operation(1, (2 * n, 2 * n + 1), READ, ok(0)))
             .collect();

@@ -1,4 +1,4 @@
-//! A run from start to verdict.
+//! Runs the register workload under faults, and checks the result.
 
 use std::{
     fmt::Write as _,
@@ -18,7 +18,7 @@ use tokio::runtime::Runtime;
 use crate::{
     Error, Result,
     cluster::Cluster,
-    gates::{self, Done, Least},
+    gates::{self, Counts, Minimums},
     history::{History, Recorder},
     keys::Keys,
     nemesis::{Fault, Fired, Nemesis},
@@ -26,19 +26,19 @@ use crate::{
     workload::{self, Shared},
 };
 
-/// After this many kills of a leader all nodes are killed at once; and once at the end.
+/// All nodes are killed at once after this many leader kills, and at the end.
 const KILL_ALL_AFTER: u32 = 4;
 
-/// The length of a history's gap between faults in which the least is expected.
+/// Timeout for the nodes to agree at the end.
 const SETTLE_WITHIN: Duration = Duration::from_secs(30);
 
-/// What to do.
+/// The parameters of a run.
 #[derive(Debug, Clone)]
 pub struct Plan {
-    /// How long clients work, faults included; longer where the faults take longer.
+    /// Duration of the workload, including faults. It is extended if the faults take longer.
     pub length: Duration,
-    /// Leaders to kill, spread over the length. All nodes are killed at once besides, leadership is handed over, and
-    /// nodes join and leave.
+    /// Number of leaders to kill, spread over the run. The run also kills all nodes at once, transfers leadership, and
+    /// adds and removes nodes.
     pub kills: u32,
     /// Clients, spread over the nodes.
     pub clients: u32,
@@ -46,39 +46,39 @@ pub struct Plan {
     pub nodes: u16,
     /// The mean pause between two operations of a client.
     pub pause: Duration,
-    /// Decides what clients choose. Runs are not repeatable: the machine's timing is part of them.
+    /// Seed for the clients' choices. Runs are not repeatable, because they depend on timing.
     pub seed: u64,
-    /// Where history, verdict and (after violations) the nodes' logs are kept. Made if it is not there.
+    /// Directory for the history, the verdict and, after a failure, the nodes' logs. It is created if necessary.
     pub out: PathBuf,
     /// Settings of the nodes: `("MESHKIT_LOG__LEVEL", "debug")`.
     pub environment: Vec<(String, String)>,
 }
 
-/// What came of it.
+/// The result of a run.
 #[derive(Debug)]
 pub struct Verdict {
-    /// What was done.
-    pub done: Done,
+    /// The operation counts.
+    pub done: Counts,
     /// The faults.
     pub fired: Vec<Fired>,
-    /// What is wrong, one entry each. Empty where all is well.
+    /// The violations found.
     pub violations: Vec<String>,
-    /// What the run should have done and did not. Empty where it counts.
+    /// The unmet coverage requirements. The run counts only if there are none.
     pub missing: Vec<String>,
     /// The recorded history.
     pub history: PathBuf,
-    /// What was checked, for people.
+    /// Descriptions of the checks that were made.
     pub checked: Vec<String>,
 }
 
 impl Verdict {
-    /// Whether the run counts and found nothing wrong.
+    /// Returns true if the run counts and found no violation.
     pub fn is_good(&self) -> bool {
         self.violations.is_empty() && self.missing.is_empty()
     }
 
-    /// The verdict in words.
-    pub fn told(&self) -> String {
+    /// Returns the verdict as text.
+    pub fn summary(&self) -> String {
         let mut text = String::new();
         let ok: Vec<_> = self
             .done
@@ -143,7 +143,7 @@ impl Verdict {
     }
 }
 
-/// Judges a history by itself: no order explains it, or an answer was too old.
+/// Checks a history for linearizability and for stale responses. Returns the violations.
 pub fn judge(history: &History) -> Vec<String> {
     let operations = history.operations();
     let mut violations = recency::check(&operations);
@@ -158,10 +158,10 @@ pub fn judge(history: &History) -> Vec<String> {
     violations
 }
 
-/// Starts a mesh, runs the workload under faults, and judges.
+/// Starts a mesh, runs the workload under faults, and checks the result.
 ///
 /// # Errors
-/// Where the run could not be done. What it found wrong is in the verdict.
+/// The run could not be completed. Violations are in the verdict instead.
 pub fn run(plan: &Plan) -> Result<Verdict> {
     let failed = |path: &Path| {
         let path = path.to_owned();
@@ -180,7 +180,7 @@ pub fn run(plan: &Plan) -> Result<Verdict> {
     }
     if let Ok(verdict) = &ran {
         let path = plan.out.join("verdict.txt");
-        std::fs::write(&path, verdict.told()).map_err(failed(&path))?;
+        std::fs::write(&path, verdict.summary()).map_err(failed(&path))?;
     }
     ran
 }
@@ -244,7 +244,7 @@ fn with_mesh(plan: &Plan, mesh: &mut Mesh) -> Result<Verdict> {
     })
 }
 
-/// The workload under faults. Answers the history and the faults.
+/// Runs the workload under faults. Returns the history and the faults.
 fn work(
     plan: &Plan,
     mesh: &mut Mesh,
@@ -285,7 +285,7 @@ fn work(
     let mut struck = Ok(());
     let strikes = u32::try_from(faults.len()).unwrap_or(u32::MAX);
     for (fault, number) in faults.iter().zip(1..) {
-        // Evenly spread, with a stretch of peace before the first and behind the last.
+        // Spread the faults evenly, with a quiet period before the first and after the last.
         let due = start + plan.length.mul_f64(f64::from(number) / f64::from(strikes + 1));
         std::thread::sleep(
             due.saturating_duration_since(Instant::now())
@@ -312,7 +312,7 @@ fn work(
     shared.stop.store(true, Ordering::Relaxed);
     runtime.block_on(async {
         for task in tasks {
-            // A client that panicked is a defect of this program; its operation stays open in the history.
+            // A client that panicked is a bug in this program. Its operation stays open in the history.
             if let Ok(worked) = task.await {
                 worked?;
             }
@@ -323,7 +323,8 @@ fn work(
     Ok((shared.recorder.history()?, fired))
 }
 
-/// Leaders one by one; everybody after every few of them, and at the end. Between them what operators do.
+/// Returns the fault schedule. Each leader kill follows a transfer or a membership change. All nodes are killed after
+/// every few, and at the end.
 fn faults(kills: u32) -> Vec<Fault> {
     let mut faults = Vec::new();
     for number in 1..=kills {
@@ -340,12 +341,12 @@ fn faults(kills: u32) -> Vec<Fault> {
     faults
 }
 
-fn least(plan: &Plan) -> Least {
+fn least(plan: &Plan) -> Minimums {
     let faults = faults(plan.kills);
     let of = |wanted: Fault| faults.iter().filter(|fault| **fault == wanted).count();
     // One operation of each kind per second: far below what a healthy mesh does, far above none.
     let seconds = usize::try_from(plan.length.as_secs()).unwrap_or(usize::MAX);
-    Least {
+    Minimums {
         of_each_kind: seconds,
         reads_per_node: (seconds / 2).max(1),
         between_faults: 10,
@@ -356,7 +357,7 @@ fn least(plan: &Plan) -> Least {
     }
 }
 
-/// All nodes have the same state at the same revision.
+/// Checks that all nodes have the same state at the same revision, and no alarms.
 async fn digests(cluster: &Cluster, client: &Client, checked: &mut Vec<String>) -> Result<Vec<String>> {
     let statuses = cluster.wait_settled(client, SETTLE_WITHIN).await?;
     let mut digests: Vec<&str> = statuses.iter().map(|(_, status)| status.digest.as_str()).collect();
@@ -387,7 +388,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn everybody_is_killed_now_and_then_and_at_the_end() {
+    fn all_nodes_are_killed_periodically_and_at_the_end() {
         use Fault::{HandOver, JoinAndLeave, KillAll, KillLeader};
         assert_eq!(faults(0), []);
         assert_eq!(faults(1), [HandOver, KillLeader, KillAll]);

@@ -1,8 +1,8 @@
-//! Whether the audit trail says what the clients were told.
+//! Checks that the audit trail agrees with the clients' responses.
 //!
-//! The trail is one order of everything that was applied. Each acknowledged write stands in it exactly once, at the
-//! revision that its client was told; one that failed does not; one of unknown outcome at most once. Every read saw
-//! what the trail says of the revision that it named.
+//! The trail is a total order of all applied changes. Each acknowledged write must appear exactly once, at the revision
+//! in its response. A failed write must not appear, and one with an unknown outcome at most once. Every read must match
+//! the trail at the revision that it returned.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ use crate::{
 /// A change of a register, as the trail has it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Applied {
-    /// When.
+    /// The revision of the change.
     pub revision: u64,
     /// The register.
     pub key: String,
@@ -32,7 +32,7 @@ pub struct Applied {
 /// Reads every applied change of a register, in order of revision.
 ///
 /// # Errors
-/// Where the trail cannot be read.
+/// The trail cannot be read.
 pub async fn read(client: &Client) -> Result<Vec<Applied>> {
     let mut applied = Vec::new();
     let mut cursor = String::new();
@@ -82,7 +82,7 @@ fn changes(record: &AuditRecord) -> impl Iterator<Item = Applied> {
     })
 }
 
-/// Holds a history against the trail. Says what is wrong, one sentence each; empty where all is well.
+/// Compares a history with the trail. Returns one message for each violation.
 pub fn check(operations: &[Operation], trail: &[Applied]) -> Vec<String> {
     let mut complaints = chained(trail);
     let mut places: BTreeMap<u64, Vec<&Applied>> = BTreeMap::new();
@@ -104,13 +104,13 @@ pub fn check(operations: &[Operation], trail: &[Applied]) -> Vec<String> {
     for (value, found) in places {
         let where_from = found.first().map_or(0, |applied| applied.revision);
         complaints.push(format!(
-            "value {value} is in the trail at revision {where_from}, but nobody wrote it"
+            "value {value} is in the trail at revision {where_from}, but no client wrote it"
         ));
     }
     complaints
 }
 
-/// Each change begins where the one before it on the same register ended.
+/// Checks that each change starts from the value that the register's previous change left.
 fn chained(trail: &[Applied]) -> Vec<String> {
     let mut complaints = Vec::new();
     let mut last: BTreeMap<&str, u64> = BTreeMap::new();
@@ -158,7 +158,7 @@ fn write_wrong(operation: &Operation, found: &[&Applied]) -> Option<String> {
                 && *changed != applied.revision
             {
                 return Some(format!(
-                    "operation {id} was told revision {changed}, the trail has it at {}",
+                    "operation {id} received revision {changed}, the trail has it at {}",
                     applied.revision
                 ));
             }
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_trail_that_tells_the_same_is_accepted() {
+    fn matching_trail_is_accepted() {
         let operations = [
             operation(0, Call::Write { to: 1 }, ok(1, 5)),
             operation(1, Call::Read, ok(1, 5)),
@@ -254,12 +254,12 @@ mod tests {
     }
 
     #[test]
-    fn every_difference_is_seen() {
+    fn every_mismatch_is_detected() {
         let write = || [operation(0, Call::Write { to: 1 }, ok(1, 5))];
         let wrong: [(&[Operation], &[Applied], &str); 7] = [
             (&write(), &[], "not in the trail"),
             (&write(), &[applied(5, 0, 1), applied(6, 1, 1)], "2 times"),
-            (&write(), &[applied(6, 0, 1)], "was told revision 5"),
+            (&write(), &[applied(6, 0, 1)], "received revision 5"),
             (
                 &[operation(0, Call::Write { to: 1 }, fail())],
                 &[applied(5, 0, 1)],

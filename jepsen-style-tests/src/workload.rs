@@ -23,20 +23,20 @@ use crate::{
     keys::{Key, Keys, LABEL},
 };
 
-/// A client forgets who leads after so many operations, so that it is redirected again and again.
+/// A client forgets the leader after this many operations, so that it is redirected repeatedly.
 const OPERATIONS_PER_SDK: u32 = 25;
 
-/// Registers that a client remembers a value of.
+/// Maximum number of registers whose value a client remembers.
 const SEEN_MAX: usize = 32;
 
-/// What clients share.
+/// The state that the clients share.
 #[derive(Debug)]
 pub struct Shared {
-    /// Where to connect.
+    /// The nodes' endpoints.
     pub cluster: Cluster,
     /// The registers.
     pub keys: Keys,
-    /// What happens is written here.
+    /// The history.
     pub recorder: Recorder,
     /// The mean pause between two operations of a client.
     pub pause: Duration,
@@ -44,7 +44,7 @@ pub struct Shared {
     pub stop: AtomicBool,
 }
 
-/// One client. It turns to its own node first: reads go there and nowhere else, writes follow the leader.
+/// One client. Reads go only to its home node, and writes follow the leader.
 struct Worker {
     shared: Arc<Shared>,
     process: u32,
@@ -52,16 +52,16 @@ struct Worker {
     home: Endpoint,
     sdk: Client,
     rng: StdRng,
-    /// How patient it is: some give up so early that they never learn the outcome.
+    /// Its timeout and retry options. Some clients give up too early to learn the outcome.
     options: CallOptions,
-    /// What it saw last of a register: value and ETag.
+    /// The last value and ETag that it saw of each register.
     seen: BTreeMap<String, (u64, String)>,
 }
 
-/// Starts `clients` clients, spread over all nodes. They end within a call's time once `stop` is set.
+/// Starts `clients` clients, spread over all nodes. After `stop` is set, each ends with its current call.
 ///
 /// # Errors
-/// Where a client cannot be made.
+/// A client cannot be created.
 pub fn start(shared: &Arc<Shared>, clients: u32, seed: u64) -> Result<Vec<tokio::task::JoinHandle<Result<()>>>> {
     let nodes = shared.cluster.nodes().to_vec();
     let mut tasks = Vec::new();
@@ -136,7 +136,7 @@ impl Worker {
         self.patch(key, Call::Write { to }, to, String::new()).await
     }
 
-    /// From the value seen last; where none was seen, a read instead.
+    /// Compares and sets from the last seen value. Reads instead if there is none.
     async fn swap(&mut self, key: &Key) -> bool {
         let Some((from, etag)) = self.seen.remove(&key.id) else {
             return self.read(key).await;
@@ -157,7 +157,7 @@ impl Worker {
         self.record(op, answer)
     }
 
-    /// Records how an operation ended; true where it was done.
+    /// Records the outcome of an operation. Returns true if it succeeded.
     fn record(&mut self, op: u64, answer: api_client::Result<Answer<Peer>>) -> bool {
         let end = match answer {
             Ok(Answer { message: peer, meta }) => {

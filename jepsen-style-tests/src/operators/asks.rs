@@ -1,4 +1,5 @@
-//! What takes a second person: mass drains, and edits of clusters and settings. Asked by one operator, decided by others.
+//! Changes that need approval: mass drains, and edits of clusters and settings. One operator requests, and others
+//! decide.
 
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
@@ -17,25 +18,25 @@ use super::{
     work::Operator,
 };
 
-/// Of a thousand things that an operator does, how many are requests that somebody else has to agree to.
-const ASKED_PER_MILLE: u32 = 15;
+/// Share of an operator's actions that are requests for approval, per thousand.
+const REQUESTS_PER_MILLE: u32 = 15;
 
-/// Of a hundred times that somebody could decide, how often they do.
+/// Probability that an operator decides on a pending request when it could, in percent.
 const DECIDED_PERCENT: u32 = 30;
 
-/// The most peers of a mass drain that are drained at once.
+/// Maximum number of peers that one mass drain drains at once.
 pub const AT_ONCE: u32 = 5;
 
-/// How many decide the same request, at the same time as it happens: one of them carries it out.
+/// Number of operators that decide on the same request, possibly concurrently. Only one decision takes effect.
 const DECIDERS: u32 = 2;
 
 impl Operator {
-    /// Asks for something or decides on something, where it is time for that. False where there was nothing to do.
+    /// Randomly makes a request or decides on one. Returns false if it did neither.
     pub(super) async fn approvals(&mut self) -> bool {
         if !self.stage.full.load(std::sync::atomic::Ordering::Relaxed) {
             return false;
         }
-        if self.rng.random_range(0..1_000) < ASKED_PER_MILLE {
+        if self.rng.random_range(0..1_000) < REQUESTS_PER_MILLE {
             return self.request().await;
         }
         if self.rng.random_range(0..100) < DECIDED_PERCENT {
@@ -48,7 +49,7 @@ impl Operator {
         match self.rng.random_range(0..100_u32) {
             0..40 if self.person.admin => self.edit_settings().await,
             40..80 if self.person.admin => self.edit_cluster().await,
-            // Nobody decides on it: it runs out.
+            // No operator decides on this request, so it expires.
             80..90 if self.person.admin => self.announce_cluster().await,
             _ => return self.drain_many().await,
         }
@@ -69,7 +70,7 @@ impl Operator {
             ..DrainPeersRequest::default()
         };
         let answer = self.send::<DrainPeers>(ask, request).await;
-        if !self.waits(&answer, false, Some(batch)) {
+        if !self.queue_if_staged(&answer, false, Some(batch)) {
             self.stage.put_batch(batch, Batch::Free);
         }
         true
@@ -84,7 +85,7 @@ impl Operator {
             ..PatchConfigRequest::default()
         };
         let answer = self.send::<PatchConfig>(ask, request).await;
-        self.waits(&answer, true, None);
+        self.queue_if_staged(&answer, true, None);
     }
 
     async fn edit_cluster(&mut self) {
@@ -101,8 +102,8 @@ impl Operator {
             ..ApplyClusterRequest::default()
         };
         let answer = self.send::<ApplyCluster>(ask, request).await;
-        if !self.waits(&answer, true, None) {
-            self.look_at_cluster(index).await;
+        if !self.queue_if_staged(&answer, true, None) {
+            self.refresh_cluster(index).await;
         }
     }
 
@@ -118,11 +119,11 @@ impl Operator {
             annotations: BTreeMap::from([("by".to_owned(), ask.number.to_string())]),
             ..ApplyClusterRequest::default()
         };
-        // Not put on the board.
+        // The request is not added to the pending queue.
         let _ = self.send::<ApplyCluster>(ask, request).await;
     }
 
-    async fn look_at_cluster(&self, index: usize) {
+    async fn refresh_cluster(&self, index: usize) {
         let id = self.stage.clusters[index].lock().id.clone();
         if let Ok(answer) = self.person.client.get_cluster(GetClusterRequest { id }).await {
             let mut known = self.stage.clusters[index].lock();
@@ -132,8 +133,8 @@ impl Operator {
         }
     }
 
-    /// Puts a request on the board where it waits; whether it does.
-    fn waits<T>(&self, answer: &Result<Answer<T>, Error>, admin: bool, batch: Option<usize>) -> bool {
+    /// Adds a staged request to the pending queue. Returns true if the request was staged.
+    fn queue_if_staged<T>(&self, answer: &Result<Answer<T>, Error>, admin: bool, batch: Option<usize>) -> bool {
         let approval = answer.as_ref().err().and_then(Error::approval);
         if let Some(approval) = approval {
             self.stage.pending.lock().push_back(Pending {
@@ -147,12 +148,12 @@ impl Operator {
         approval.is_some()
     }
 
-    /// Takes a request from the board and decides on it. Somebody else may be deciding on the same.
+    /// Takes a request from the pending queue and decides on it. Another operator may decide on it concurrently.
     async fn decide(&mut self) -> bool {
         let Some(mut pending) = self.stage.pending.lock().pop_front() else {
             return false;
         };
-        // Now and then somebody tries what they may not.
+        // Occasionally an operator tries to decide without permission.
         let tries = self.rng.random_range(0..50) == 0;
         let may = pending.requester != self.person.name && (self.person.admin || !pending.admin);
         if !may && !tries {
@@ -166,19 +167,19 @@ impl Operator {
             self.stage.pending.lock().push_front(pending.clone());
         }
         let agrees = self.rng.random_range(0..100) < 85;
-        let answer = self.say(&pending, agrees || !may).await;
+        let answer = self.send_decision(&pending, agrees || !may).await;
         if may && let Some(batch) = pending.batch {
             self.settle(batch, &answer);
         }
         if answer.is_ok()
             && let Some(index) = self.cluster_of(&answer)
         {
-            self.look_at_cluster(index).await;
+            self.refresh_cluster(index).await;
         }
         true
     }
 
-    async fn say(&mut self, pending: &Pending, agrees: bool) -> Result<Answer<Approval>, Error> {
+    async fn send_decision(&mut self, pending: &Pending, agrees: bool) -> Result<Answer<Approval>, Error> {
         let target = format!("approval/{}", pending.id);
         let id = pending.id.clone();
         if agrees {
@@ -198,19 +199,19 @@ impl Operator {
         }
     }
 
-    /// What a decision means for the batch that would be drained.
+    /// Updates the state of the batch after a decision on its drain.
     fn settle(&self, batch: usize, answer: &Result<Answer<Approval>, Error>) {
         let now = match answer {
             Ok(answer) if answer.message.status() == approval::Status::Approved => Batch::Runs(Instant::now()),
             Ok(_) => Batch::Free,
-            // Whoever decided first has said so already.
+            // The operator that decided first has already updated the batch.
             Err(error) if error.code() == "approval_finished" => return,
             Err(_) => Batch::Free,
         };
         self.stage.put_batch(batch, now);
     }
 
-    /// The cluster that was changed, among those of the board.
+    /// Returns the index of the cluster that an approved request changed.
     fn cluster_of(&self, answer: &Result<Answer<Approval>, Error>) -> Option<usize> {
         let approval = &answer.as_ref().ok()?.message;
         let id = approval.target.strip_prefix("cluster/")?;

@@ -1,7 +1,7 @@
-//! The audit trail, read from its first record to its last: what happened, in the form in which it is compared.
+//! An index of the whole audit trail, in the form that the checks compare.
 //!
-//! What the trail has to be by itself is judged while it is read: no revision is missing, the chain holds, each record
-//! changes from what it was to what it is next, and mass drains keep to their bounds.
+//! Reading also checks the trail's own consistency. No revision may be missing, and the hash chain must be intact. Each
+//! change must start from the record's previous version, and mass drains must respect their limits.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{Result, error::Doing as _};
 
-/// How many complaints of the trail itself are kept.
+/// Maximum number of recorded violations of the trail's own consistency.
 const COMPLAINTS_MAX: usize = 50;
 
 /// One record of the trail.
@@ -28,17 +28,17 @@ const COMPLAINTS_MAX: usize = 50;
 pub struct Row {
     /// Its revision.
     pub revision: u64,
-    /// Who.
+    /// The principal.
     pub actor: String,
-    /// What.
+    /// The action.
     pub action: String,
-    /// To what.
+    /// The target.
     pub target: String,
-    /// What came of it.
+    /// The outcome.
     pub outcome: Outcome,
-    /// The rule that was against it.
+    /// The rejection code.
     pub code: String,
-    /// The request for approval that it is about.
+    /// The related approval request.
     pub approval: String,
 }
 
@@ -47,45 +47,45 @@ pub struct Row {
 pub struct Version {
     /// The revision.
     pub revision: u64,
-    /// Its content; none where it was removed.
+    /// A digest of its content, or `None` if it was removed.
     pub content: Option<u64>,
-    /// How many times it was changed, and its ETag.
+    /// Its version number.
     pub version: u64,
-    /// Empty where it was removed.
+    /// Its ETag, or empty if it was removed.
     pub etag: String,
 }
 
-/// Everything that happened.
+/// The indexed audit trail.
 #[derive(Debug, Clone, Default)]
-pub struct Book {
+pub struct TrailIndex {
     /// The newest revision.
     pub last: u64,
     /// The records of the operators' own commands, by their numbers.
     pub rows: BTreeMap<u64, Vec<Row>>,
-    /// What a watch of all records tells: revision and content.
+    /// The expected events of a watch of all records: revision and digest.
     pub units: Vec<(u64, u64)>,
-    /// What a watch of the trail tells.
+    /// The expected events of a watch of the trail.
     pub trail: Vec<(u64, u64)>,
-    /// Marks that changes left, and when.
+    /// The unique mark of each change, with the revisions at which it appeared.
     pub marks: BTreeMap<String, Vec<u64>>,
-    /// How often the label of a peer was counted up.
+    /// Number of increments of each peer's counter label.
     pub counts: BTreeMap<String, u64>,
     /// Every record's versions, by kind and id.
     pub versions: BTreeMap<(String, String), Vec<Version>>,
     /// The states of each request for approval, in order.
     pub approvals: BTreeMap<String, Vec<(u64, approval::Status)>>,
-    /// What was turned away for want of a scope: `who action target`, and how often it is noted.
+    /// Number of recorded refusals for a missing scope, by `actor action target`.
     pub refusals: BTreeMap<String, u32>,
-    /// How many refusals were only counted.
+    /// Number of refusals that were only counted.
     pub suppressed: u64,
-    /// Drains, and those that are a part of others.
+    /// Drains, including the parts of mass drains.
     pub drains: Drains,
-    /// What is wrong with the trail by itself.
+    /// Violations of the trail's own consistency.
     pub complaints: Vec<String>,
     hash: String,
 }
 
-/// The content of a watch's message, as [`Book::units`] has it.
+/// Returns the digest of a watch message, as in [`TrailIndex::units`].
 pub fn unit_digest(message: &v1::WatchMessage) -> u64 {
     match &message.message {
         Some(watch_message::Message::Unit(unit)) => journal::digest(unit),
@@ -93,7 +93,7 @@ pub fn unit_digest(message: &v1::WatchMessage) -> u64 {
     }
 }
 
-/// What a watch of all records tells of a record of the trail; none where it changed nothing that is watched.
+/// Returns the unit that a watch of all records sends for an audit record. Returns `None` if no watched record changed.
 fn unit_of(record: &AuditRecord) -> Option<Unit> {
     let changes = record.changes.iter().filter_map(|change| {
         // A watch sends these kinds only if it names them.
@@ -130,10 +130,10 @@ fn unit_of(record: &AuditRecord) -> Option<Unit> {
     })
 }
 
-/// Reads the whole trail, a page at a time, and hands each record on.
+/// Reads the whole trail page by page, and passes each record to `take`.
 ///
 /// # Errors
-/// Where the trail cannot be read.
+/// The trail cannot be read.
 pub async fn read(client: &Client, mut take: impl FnMut(AuditRecord)) -> Result<()> {
     let mut cursor = String::new();
     loop {
@@ -152,8 +152,8 @@ pub async fn read(client: &Client, mut take: impl FnMut(AuditRecord)) -> Result<
     }
 }
 
-impl Book {
-    /// Takes the next record.
+impl TrailIndex {
+    /// Adds the next record.
     pub fn take(&mut self, record: &AuditRecord) {
         let revision = record.revision;
         if revision != self.last + 1 {
@@ -202,7 +202,7 @@ impl Book {
         }
     }
 
-    /// `reader peers.cordon peer/p1: scope_missing; and 3 more`
+    /// Counts the refusals in a detail such as `reader peers.cordon peer/p1: scope_missing; and 3 more`.
     fn refused(&mut self, detail: &str) {
         for line in detail.split("; ") {
             let more = line.strip_prefix("and ").and_then(|line| line.strip_suffix(" more"));
@@ -242,7 +242,7 @@ impl Book {
         };
         if broken {
             let (kind, id) = (&change.kind, &change.id);
-            self.complain(format!("revision {revision} does not begin where {kind}/{id} was left"));
+            self.complain(format!("revision {revision} does not start from the last version of {kind}/{id}"));
         }
         if let (Some(Form::Peer(before)), Some(Form::Peer(after))) = (&before, &after)
             && changed(&before.labels, &after.labels).is_some()
@@ -261,7 +261,7 @@ impl Book {
         }
     }
 
-    /// What a change leaves behind that no other leaves.
+    /// Records the unique marks that a change left.
     fn marks_of(&mut self, revision: u64, before: Option<&Form>, after: Option<&Form>) {
         let mut mark = |mark: String| self.marks.entry(mark).or_default().push(revision);
         match (before, after) {

@@ -1,4 +1,4 @@
-//! Whether what the operators were told, what the trail has, and what the watchers saw is one and the same story.
+//! Checks that the operators' responses, the audit trail and the watchers' events agree.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,29 +8,29 @@ use std::{
 use proto::v1::{approval::Status, audit_record::Outcome};
 
 use super::{
-    book::{Book, Row},
+    book::{TrailIndex, Row},
     journal::{End, Entry},
-    watchers::{Watched, What},
+    watchers::{WatchLog, WatchSubject},
 };
 
-/// Everything that is known of a run once it is over.
+/// The evidence from a finished run.
 #[derive(Clone)]
 pub struct Evidence {
-    /// What was asked and answered.
+    /// The operators' requests and responses.
     pub journal: Vec<Entry>,
     /// The audit trail.
-    pub book: Book,
-    /// What the watchers were told.
-    pub watched: Vec<Watched>,
-    /// The records that there are in the end, by kind.
-    pub left: Vec<Left>,
-    /// Whether a node was killed: then a refusal may be noted twice, or in the dead node's file alone.
+    pub book: TrailIndex,
+    /// The events that each watcher received.
+    pub watched: Vec<WatchLog>,
+    /// The records that remain at the end, by kind.
+    pub left: Vec<FinalList>,
+    /// True if a node was killed. A refusal may then be recorded twice, or only in the dead node's file.
     pub killed: bool,
 }
 
 /// The records of one kind, as a list shows them.
 #[derive(Debug, Clone)]
-pub struct Left {
+pub struct FinalList {
     /// The kind.
     pub kind: &'static str,
     /// The revision that the list shows.
@@ -39,8 +39,8 @@ pub struct Left {
     pub records: BTreeMap<String, (u64, String)>,
 }
 
-impl Left {
-    /// A list without anything in it.
+impl FinalList {
+    /// Returns an empty list.
     pub fn new(kind: &'static str) -> Self {
         Self {
             kind,
@@ -50,19 +50,19 @@ impl Left {
     }
 }
 
-/// What is wrong, one sentence each; empty where all is well.
+/// Returns one message for each violation.
 pub fn check(evidence: &Evidence) -> Vec<String> {
     let mut complaints = evidence.book.complaints.clone();
     let by_number = by_number(&evidence.journal);
     for (number, entries) in &by_number {
         let none = Vec::new();
         let rows = evidence.book.rows.get(number).unwrap_or(&none);
-        complaints.extend(intention(*number, entries, rows, &evidence.book));
+        complaints.extend(check_request(*number, entries, rows, &evidence.book));
     }
     for (number, rows) in &evidence.book.rows {
         if !by_number.contains_key(number) {
             complaints.push(format!(
-                "W-{number} is in the trail {} times, and nobody asked for it",
+                "W-{number} is in the trail {} times, but no operator requested it",
                 rows.len()
             ));
         }
@@ -86,16 +86,16 @@ fn by_number(journal: &[Entry]) -> BTreeMap<u64, Vec<&Entry>> {
     by_number
 }
 
-/// All calls of one intention against what the trail has of it.
-fn intention(number: u64, entries: &[&Entry], rows: &[Row], book: &Book) -> Vec<String> {
+/// Compares all calls of one logical request with its audit records.
+fn check_request(number: u64, entries: &[&Entry], rows: &[Row], book: &TrailIndex) -> Vec<String> {
     let mut complaints = Vec::new();
-    let mut complain = |what: String| complaints.push(format!("W-{number}: {what}; {}", told(entries, rows)));
+    let mut complain = |what: String| complaints.push(format!("W-{number}: {what}; {}", describe(entries, rows)));
     let retried = rows.iter().filter(|row| row.outcome == Outcome::Replayed).count();
     let originals: Vec<_> = rows.iter().filter(|row| row.outcome != Outcome::Replayed).collect();
-    // What a key was used for that stands for something else is not remembered under it: a retry is told so anew.
-    let told_again = originals.iter().all(|row| row.code == "idempotency_key_reused");
-    if originals.len() > 1 && !told_again {
-        complain("carried out more than once".to_owned());
+    // A rejection for a reused key is not stored under that key, so each retry is rejected anew.
+    let only_key_reuse = originals.iter().all(|row| row.code == "idempotency_key_reused");
+    if originals.len() > 1 && !only_key_reuse {
+        complain("applied more than once".to_owned());
     }
     let original = originals.first();
     let mut replays = 0;
@@ -103,17 +103,17 @@ fn intention(number: u64, entries: &[&Entry], rows: &[Row], book: &Book) -> Vec<
     for entry in entries {
         let wrong = match (&entry.end, original) {
             (End::Done { .. } | End::Staged { .. } | End::Rejected { .. }, None) => Some("no audit record of it"),
-            (End::Done { .. }, Some(row)) if row.outcome != Outcome::Applied => Some("done, and not in the trail"),
+            (End::Done { .. }, Some(row)) if row.outcome != Outcome::Applied => Some("acknowledged, but not applied in the trail"),
             (End::Done { revision, .. }, Some(row)) if *revision != row.revision => Some("at another revision"),
             (End::Staged { approval, .. }, Some(row))
                 if row.outcome != Outcome::Staged || row.approval != *approval =>
             {
-                Some("it waits, and the trail says otherwise")
+                Some("staged, but the trail disagrees")
             }
             (End::Rejected { code, .. }, Some(row)) if row.outcome != Outcome::Rejected || row.code != *code => {
-                Some("rejected, and the trail says otherwise")
+                Some("rejected, but the trail disagrees")
             }
-            (End::Refused | End::Failed { .. }, Some(_)) => Some("it was never to become a command"),
+            (End::Refused | End::Failed { .. }, Some(_)) => Some("refused or failed, but in the trail"),
             _ => None,
         };
         if let Some(wrong) = wrong {
@@ -122,12 +122,12 @@ fn intention(number: u64, entries: &[&Entry], rows: &[Row], book: &Book) -> Vec<
         if let Some(row) = original
             && (row.actor != *entry.actor || row.action != entry.action || row.target != entry.target)
         {
-            complain("by somebody else, or to something else".to_owned());
+            complain("wrong actor, action or target".to_owned());
         }
         if let (End::Done { record, .. }, Some(row)) = (&entry.end, original)
             && !is_version(book, record, row.revision)
         {
-            complain("the answer does not show the record as it was then".to_owned());
+            complain("the response does not show the record at that revision".to_owned());
         }
         let (replayed, attempts) = match &entry.end {
             End::Done { replayed, attempts, .. } => (*replayed, Some(*attempts as usize)),
@@ -139,7 +139,7 @@ fn intention(number: u64, entries: &[&Entry], rows: &[Row], book: &Book) -> Vec<
     }
     if retried < replays {
         complain(format!(
-            "{replays} answers were stored ones, and the trail has {retried} retries"
+            "{replays} responses were replays, and the trail has {retried} retries"
         ));
     }
     if requests.is_some_and(|requests| rows.len() > requests) {
@@ -151,7 +151,7 @@ fn intention(number: u64, entries: &[&Entry], rows: &[Row], book: &Book) -> Vec<
     complaints
 }
 
-fn told(entries: &[&Entry], rows: &[Row]) -> String {
+fn describe(entries: &[&Entry], rows: &[Row]) -> String {
     let mut text = String::new();
     for entry in entries {
         let _ = write!(
@@ -167,14 +167,14 @@ fn told(entries: &[&Entry], rows: &[Row]) -> String {
     text
 }
 
-/// Whether a record had this content right after a revision.
-fn is_version(book: &Book, (kind, id, content): &(&'static str, String, u64), revision: u64) -> bool {
+/// Returns true if a record had this content right after a revision.
+fn is_version(book: &TrailIndex, (kind, id, content): &(&'static str, String, u64), revision: u64) -> bool {
     let Some(versions) = book.versions.get(&((*kind).to_owned(), id.clone())) else {
         return false;
     };
     let behind = versions.partition_point(|version| version.revision <= revision);
     let at = behind.checked_sub(1).and_then(|at| versions.get(at));
-    // A removal is answered with the record as it was last.
+    // The response to a removal has the record's last version.
     let before = behind.checked_sub(2).and_then(|at| versions.get(at));
     match at {
         Some(version) if version.content.is_none() => before.is_some_and(|before| before.content == Some(*content)),
@@ -183,8 +183,8 @@ fn is_version(book: &Book, (kind, id, content): &(&'static str, String, u64), re
     }
 }
 
-/// Every acknowledged change left its mark once, in the revision that says so; the others left none.
-fn marks(journal: &[Entry], book: &Book) -> Vec<String> {
+/// Checks that every acknowledged change left its mark once, at its revision, and that failed changes left none.
+fn marks(journal: &[Entry], book: &TrailIndex) -> Vec<String> {
     let mut complaints = Vec::new();
     let mut known = BTreeSet::new();
     let mut counted: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
@@ -195,7 +195,7 @@ fn marks(journal: &[Entry], book: &Book) -> Vec<String> {
         let found = book.marks.get(mark).unwrap_or(&none);
         let wrong = match &entry.end {
             End::Done { revision, .. } => found != &[*revision],
-            End::Staged { approval, .. } => *found != carried_out(book, approval),
+            End::Staged { approval, .. } => *found != applied_at(book, approval),
             End::Rejected { .. } | End::Refused | End::Failed { .. } => !found.is_empty(),
             End::Unknown { .. } => found.len() > 1,
         };
@@ -213,7 +213,7 @@ fn marks(journal: &[Entry], book: &Book) -> Vec<String> {
     }
     for (mark, found) in &book.marks {
         if !known.contains(mark) {
-            complaints.push(format!("nobody asked for {mark}, which came at revisions {found:?}"));
+            complaints.push(format!("no operator requested {mark}, which appeared at revisions {found:?}"));
         }
     }
     for (target, (done, unknown)) in counted {
@@ -228,15 +228,15 @@ fn marks(journal: &[Entry], book: &Book) -> Vec<String> {
     complaints
 }
 
-/// The revision that carried a request out, where one did.
-fn carried_out(book: &Book, approval: &str) -> Vec<u64> {
+/// Returns the revisions that applied an approved request.
+fn applied_at(book: &TrailIndex, approval: &str) -> Vec<u64> {
     let states = book.approvals.get(approval).into_iter().flatten();
     let approved = states.filter(|(_, status)| *status == Status::Approved);
     approved.map(|(revision, _)| *revision).collect()
 }
 
-/// Each request waits first, and ends at most once.
-fn approvals(book: &Book) -> Vec<String> {
+/// Checks that each approval request starts as pending, and ends at most once.
+fn approvals(book: &TrailIndex) -> Vec<String> {
     let mut complaints = Vec::new();
     for (id, states) in &book.approvals {
         let ends = states
@@ -254,12 +254,12 @@ fn approvals(book: &Book) -> Vec<String> {
     complaints
 }
 
-/// What was turned away is noted, each once.
+/// Checks that each refusal is recorded exactly once.
 fn refusals(evidence: &Evidence) -> Vec<String> {
     let mut complaints = Vec::new();
     let mut made: BTreeMap<String, u32> = BTreeMap::new();
     for entry in &evidence.journal {
-        // Nobody knows what became of an attempt before the one that was refused; the refusal itself may be noted.
+        // If an earlier attempt has an unknown outcome, the refusal may or may not be recorded.
         let times = match &entry.end {
             End::Refused => 1,
             End::Unknown { .. } => 0,
@@ -277,20 +277,20 @@ fn refusals(evidence: &Evidence) -> Vec<String> {
         }
     }
     for line in evidence.book.refusals.keys().filter(|line| !made.contains_key(*line)) {
-        complaints.push(format!("the refusal `{line}` is in the trail, and nobody was refused"));
+        complaints.push(format!("the refusal `{line}` is in the trail, but no operator received it"));
     }
-    // The rest of a burst is only counted; and what a killed node had not handed on is in that node's file.
+    // The excess of a burst is only counted. Refusals that a killed node had not committed are only in its file.
     if missing > evidence.book.suppressed && !evidence.killed {
         complaints.push(format!(
-            "{missing} refusals are not in the trail, which counts {} beside those that it has",
+            "{missing} refusals are not in the trail, which counts only {} as suppressed",
             evidence.book.suppressed
         ));
     }
     complaints
 }
 
-/// A list shows the records that history says there were at its revision.
-fn left(left: &Left, book: &Book) -> Vec<String> {
+/// Checks that a list has the records that history has at the list's revision.
+fn left(left: &FinalList, book: &TrailIndex) -> Vec<String> {
     let mut complaints = Vec::new();
     let mut seen = 0;
     for ((_, id), versions) in book.versions.iter().filter(|((kind, _), _)| kind == left.kind) {
@@ -312,28 +312,28 @@ fn left(left: &Left, book: &Book) -> Vec<String> {
     complaints
 }
 
-/// A watcher was told everything behind where it began, in order, each once.
-fn watcher(watched: &Watched, book: &Book) -> Option<String> {
+/// Checks that a watcher received every revision after its start, in order and exactly once.
+fn watcher(watched: &WatchLog, book: &TrailIndex) -> Option<String> {
     let history = match watched.what {
-        What::Records => &book.units,
-        What::Trail => &book.trail,
+        WatchSubject::Records => &book.units,
+        WatchSubject::Trail => &book.trail,
     };
     let begin = history.partition_point(|(revision, _)| *revision <= watched.from);
     let end = history.partition_point(|(revision, _)| *revision <= watched.to);
     let expected = history.get(begin..end.max(begin)).unwrap_or_default();
-    if expected == watched.told {
+    if expected == watched.received {
         return None;
     }
     let at = expected
         .iter()
-        .zip(&watched.told)
+        .zip(&watched.received)
         .take_while(|(one, other)| one == other)
         .count();
-    let (should, is) = (expected.get(at), watched.told.get(at));
+    let (should, is) = (expected.get(at), watched.received.get(at));
     let (name, from, to) = (&watched.name, watched.from, watched.to);
     Some(format!(
-        "{name}, from {from} to {to}: {} revisions were told and {} happened; the first that differs is {is:?}, not {should:?}",
-        watched.told.len(),
+        "{name}, from {from} to {to}: {} revisions were received and {} happened; the first that differs is {is:?}, not {should:?}",
+        watched.received.len(),
         expected.len()
     ))
 }

@@ -1,4 +1,4 @@
-//! Drains as the trail tells of them: a mass drain keeps to its bound, and does each peer once.
+//! Checks drains in the audit trail: a mass drain respects its concurrency limit, and drains each peer once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,11 +11,11 @@ use proto::v1::{
 #[derive(Debug, Clone, Default)]
 struct Mass {
     at_once: usize,
-    /// The drains of its peers that run.
+    /// The running drains of its peers.
     running: BTreeSet<String>,
     /// Every peer that it began to drain, and by which operation.
     begun: BTreeMap<String, String>,
-    /// How many of them succeeded.
+    /// Number of those drains that succeeded.
     drained: usize,
     last: Operation,
 }
@@ -24,15 +24,15 @@ struct Mass {
 #[derive(Debug, Clone, Default)]
 pub struct Drains {
     masses: BTreeMap<String, Mass>,
-    /// Drains that run by themselves.
+    /// Running drains that are not part of a mass drain.
     running: BTreeSet<String>,
-    /// All drains of one peer that succeeded.
+    /// The single-peer drains that succeeded.
     succeeded: BTreeSet<String>,
     complaints: Vec<String>,
 }
 
 impl Drains {
-    /// Takes an operation as a revision left it.
+    /// Records the state of an operation after a revision.
     pub fn take(&mut self, revision: u64, operation: &Operation) {
         let running = operation.state() == State::Running;
         if operation.kind() == Kind::DrainPeers {
@@ -65,7 +65,7 @@ impl Drains {
         mass.drained += usize::from(succeeded);
     }
 
-    /// What is wrong once all of a revision was taken.
+    /// Returns the violations after all changes of a revision have been recorded.
     pub fn at_end_of(&mut self, revision: u64) -> Vec<String> {
         for (id, mass) in &self.masses {
             if mass.running.len() > mass.at_once {
@@ -78,7 +78,7 @@ impl Drains {
         std::mem::take(&mut self.complaints)
     }
 
-    /// How many mass drains succeeded, and how many peers they drained.
+    /// Returns the number of successful mass drains, and of the peers that they drained.
     pub fn succeeded(&self) -> (usize, usize) {
         let done = self
             .masses
@@ -87,7 +87,7 @@ impl Drains {
         done.fold((0, 0), |(masses, peers), mass| (masses + 1, peers + mass.drained))
     }
 
-    /// What is wrong once everything has ended.
+    /// Returns the violations at the end of the run.
     pub fn at_the_end(&self) -> Vec<String> {
         let mut complaints: Vec<_> = self.running.iter().map(|id| format!("{id} has not ended")).collect();
         for (id, mass) in &self.masses {
@@ -103,7 +103,7 @@ impl Drains {
                 let succeeded = self.succeeded.contains(&item.operation);
                 let fits = match item.state() {
                     item::State::Drained => succeeded,
-                    // It was drained, and somebody took that back.
+                    // It was drained, and an operator undrained it.
                     item::State::Returned => true,
                     item::State::Failed | item::State::Gone | item::State::Skipped => !succeeded,
                     item::State::Waiting | item::State::Draining | item::State::Unspecified => false,

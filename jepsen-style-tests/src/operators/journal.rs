@@ -1,4 +1,4 @@
-//! What operators asked and what they were told, each by itself; and what a record looks like in one number.
+//! The journal of each operator's requests and responses, and digests of records.
 
 use std::{
     hash::{DefaultHasher, Hash as _, Hasher as _},
@@ -9,44 +9,44 @@ use api_client::{Answer, Error};
 use prost::Message;
 use proto::v1;
 
-/// How a call ended, as whoever asked was told.
+/// The outcome of a call, as the operator saw it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum End {
     /// It took effect.
     Done {
-        /// When.
+        /// The revision of the change.
         revision: u64,
-        /// The stored answer of an earlier attempt.
+        /// True if the response was replayed from an earlier attempt.
         replayed: bool,
-        /// How many requests it took.
+        /// Number of requests sent.
         attempts: u32,
-        /// The record in the answer: its kind, its id, and its content.
+        /// The record in the response: its kind, id and digest.
         record: (&'static str, String, u64),
     },
-    /// It waits for a second person.
+    /// It waits for approval.
     Staged {
-        /// As this request.
+        /// The id of the approval request.
         approval: String,
-        /// The stored answer of an earlier attempt.
+        /// True if the response was replayed from an earlier attempt.
         replayed: bool,
     },
-    /// It was a command, and a rule was against it.
+    /// It became a command, and was rejected.
     Rejected {
-        /// Which.
+        /// The rejection code.
         code: String,
-        /// The stored answer of an earlier attempt.
+        /// True if the response was replayed from an earlier attempt.
         replayed: bool,
     },
-    /// It was turned away before it was a command, for want of a scope.
+    /// It was refused for a missing scope, before it became a command.
     Refused,
-    /// It did not become a command, for a reason of the moment: nobody led, or too much was asked.
+    /// It did not become a command, for a transient reason such as no leader or overload.
     Failed {
-        /// Why.
+        /// The error code.
         code: String,
     },
-    /// It may have become a command or not.
+    /// It may or may not have become a command.
     Unknown {
-        /// Why nobody knows.
+        /// The error code.
         code: String,
     },
 }
@@ -54,43 +54,43 @@ pub enum End {
 /// One call of one operator.
 #[derive(Debug, Clone)]
 pub struct Entry {
-    /// What was intended: repeated calls with one idempotency key have one number. In the trail it is the ticket.
+    /// Identifies the logical request: retries under one idempotency key share it. The trail has it as the ticket.
     pub number: u64,
-    /// Who.
+    /// The principal.
     pub actor: Arc<str>,
     /// `peers.patch`
     pub action: &'static str,
     /// `peer/p1`
     pub target: String,
-    /// What the change leaves in a record, and nothing else does.
+    /// The unique mark that the change leaves in a record.
     pub mark: Option<String>,
-    /// The end of it.
+    /// The outcome.
     pub end: End,
 }
 
-/// The ticket of a number.
+/// Returns the ticket for a request number.
 pub fn ticket(number: u64) -> String {
     format!("W-{number}")
 }
 
-/// The number of a ticket; none of those that others use.
+/// Returns the request number of a ticket, or `None` if this workload did not issue it.
 pub fn number(ticket: &str) -> Option<u64> {
     ticket.strip_prefix("W-")?.parse().ok()
 }
 
-/// A message in one number: maps are sorted, so equal messages have equal bytes.
+/// Hashes a message. Maps are sorted, so equal messages have equal bytes.
 pub fn digest(message: &impl Message) -> u64 {
     of_bytes(&message.encode_to_vec())
 }
 
-/// Bytes in one number.
+/// Hashes bytes.
 pub fn of_bytes(bytes: &[u8]) -> u64 {
     let mut hasher = DefaultHasher::new();
     bytes.hash(&mut hasher);
     hasher.finish()
 }
 
-/// A record that mutations are answered with.
+/// A record that a mutation returns.
 pub trait Record: Message {
     /// Its kind in the trail.
     const KIND: &'static str;
@@ -122,8 +122,8 @@ records! {
 pub const CONFIG: &str = "mesh";
 
 impl End {
-    /// The end that an answer is. `decides`: whether the call was about a request for approval, whose scope is looked
-    /// at by the command itself.
+    /// Classifies a response. `decides` is true for a decision on an approval request, whose scope the command itself
+    /// checks.
     pub fn of<R: Record>(answer: &Result<Answer<R>, Error>, decides: bool) -> Self {
         let error = match answer {
             Ok(answer) => {
@@ -158,8 +158,8 @@ impl End {
         }
     }
 
-    /// Whether something was acknowledged that was not before.
-    pub fn is_news(&self) -> bool {
+    /// Returns true if this is the first acknowledgement of a change.
+    pub fn is_first_ack(&self) -> bool {
         matches!(
             self,
             Self::Done { replayed: false, .. } | Self::Staged { replayed: false, .. }

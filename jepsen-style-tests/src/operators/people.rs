@@ -1,4 +1,4 @@
-//! Who works on the mesh: each with a token and a client of their own.
+//! The principals of the workload, each with its own token and client.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -10,38 +10,39 @@ use node_harness::Mesh;
 
 use crate::{Result, error::Doing as _};
 
-/// How long one call may take: longer than an election does on a busy machine.
+/// Timeout for one call. It exceeds an election on a busy machine.
 const CALL_WITHIN: Duration = Duration::from_secs(30);
 
-/// Each one of so many may do what admins do; the others what operators do.
+/// One operator in this many is an admin.
 const ADMIN_EVERY: usize = 5;
 
-/// Somebody with a token of their own.
+/// A principal with its own token.
 #[derive(Clone)]
 pub struct Person {
     /// The subject.
     pub name: Arc<str>,
-    /// Whether they are an admin.
+    /// True for an admin.
     pub admin: bool,
     /// Their client.
     pub client: Client,
 }
 
-/// Everybody who is needed.
+/// All principals of a run.
 pub struct People {
-    /// Those who change things.
+    /// The operators that make changes.
     pub operators: Vec<Person>,
-    /// Who sets the mesh up, and reads what came of it.
+    /// The admin that sets up the mesh and reads the results.
     pub root: Person,
-    /// Who may only read, and tries more.
+    /// A read-only principal that attempts forbidden changes.
     pub reader: Person,
 }
 
 impl People {
-    /// Gives `operators` people and the two others their tokens. Every second one speaks HTTP/2, the others what comes first.
+    /// Creates `operators` operators, the admin and the reader. Every second operator uses HTTP/2, and the rest choose
+    /// automatically.
     ///
     /// # Errors
-    /// Where a token cannot be signed, or no client made.
+    /// A token cannot be signed, or a client cannot be created.
     pub fn invite(mesh: &Mesh, operators: usize) -> Result<Self> {
         let nodes = mesh.ids().len().max(1);
         let operators = (0..operators).map(|index| {
@@ -60,7 +61,7 @@ impl People {
     }
 }
 
-/// A client of `who` that begins with the node at `first`.
+/// Creates the principal `who`, with a client that tries the node at index `first` first.
 pub fn person(mesh: &Mesh, who: &str, scope: &str, transport: &str, first: usize) -> Result<Person> {
     let token = token(mesh, who, scope)?;
     let mut endpoints = mesh.endpoints();
@@ -81,7 +82,7 @@ pub fn person(mesh: &Mesh, who: &str, scope: &str, transport: &str, first: usize
     })
 }
 
-/// The file with the token of `who`, signed with the key that the mesh trusts.
+/// Returns the token file of `who`, signed with the mesh's key.
 pub fn token(mesh: &Mesh, who: &str, scope: &str) -> Result<PathBuf> {
     let key = mesh.info().ca.with_file_name("jwt.key");
     let file = mesh.scratch().join(format!("{who}.jwt"));

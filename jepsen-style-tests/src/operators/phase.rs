@@ -1,4 +1,4 @@
-//! A stretch of time in which everybody works, and what was done in it.
+//! A phase of the workload, and its measurements.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -13,50 +13,50 @@ use tokio::{runtime::Runtime, task::JoinHandle};
 use super::{
     journal::Entry,
     people::{People, Person},
-    stage::Stage,
+    stage::SharedState,
     tracker,
-    watchers::{Watched, Watchers},
+    watchers::{WatchLog, Watchers},
     work::Operator,
 };
 use crate::{Error, Result, cluster::Cluster, error::Doing as _};
 
 /// The name of a phase of plain changes.
 pub const PLAIN: &str = "plain";
-/// The name of a phase with everything.
+/// The name of a phase with the full workload.
 pub const FULL: &str = "full";
 /// The name of the phase in which the leader is killed.
 pub const KILLED: &str = "full, leader killed";
 
-/// Of a phase, what does not count yet: caches fill, and leaders are found.
+/// The first 1/N of a phase is not measured, while caches fill and clients find the leader.
 const WARM_UP_SHARE: u32 = 8;
 
-/// How long drains may go on after a phase, and a killed node may take to be back.
+/// Timeout for drains to end after a phase, and for a killed node to return.
 const ENDED_WITHIN: Duration = Duration::from_secs(60);
 
-/// What was done in a phase.
+/// The measurements of one phase.
 #[derive(Debug, Clone)]
 pub struct Phase {
-    /// Which.
+    /// The phase's name.
     pub name: &'static str,
-    /// How long it was counted.
+    /// The measured duration.
     pub counted: Duration,
     /// Changes that were acknowledged to operators, requests and decisions included.
     pub acknowledged: u64,
-    /// Revisions of the mesh: what it did by itself, what it rejected, and retries included.
+    /// New revisions of the mesh, including its own changes, rejections and retries.
     pub revisions: u64,
     /// Processor time of all nodes together.
     pub cpu: Duration,
-    /// Processor time of operators and watchers: of this program.
+    /// Processor time of this program, which runs the operators and watchers.
     pub own_cpu: Duration,
 }
 
 impl Phase {
-    /// Changes that were acknowledged, per second.
+    /// Returns the acknowledged changes per second.
     pub fn rate(&self) -> f64 {
         self.acknowledged as f64 / self.counted.as_secs_f64().max(f64::EPSILON)
     }
 
-    /// Processor time for each of them, in microseconds: of the nodes, and of operators and watchers.
+    /// Returns the processor time per acknowledged change in microseconds: of the nodes, and of operators and watchers.
     pub fn cpu_us(&self) -> (f64, f64) {
         let each = |cpu: Duration| cpu.as_secs_f64() * 1e6 / (self.acknowledged.max(1) as f64);
         (each(self.cpu), each(self.own_cpu))
@@ -65,23 +65,23 @@ impl Phase {
 
 /// The operators, between phases.
 pub struct Work {
-    stage: Arc<Stage>,
+    stage: Arc<SharedState>,
     operators: Vec<Operator>,
     reader: Option<Operator>,
-    /// Who clears up between phases.
+    /// The operator that cleans up between phases.
     helper: Operator,
     root: Person,
 }
 
-/// The operators, within one.
+/// The operators' tasks during a phase.
 struct Running {
     operators: Vec<JoinHandle<Operator>>,
     tracker: JoinHandle<()>,
     reader: Option<JoinHandle<Operator>>,
 }
 
-/// How far things were at a moment.
-struct Mark {
+/// A sample of the counters.
+struct Sample {
     at: Instant,
     acknowledged: u64,
     revision: u64,
@@ -90,8 +90,8 @@ struct Mark {
 }
 
 impl Work {
-    /// Nobody has begun yet.
-    pub fn new(stage: Arc<Stage>, people: People, seed: u64) -> Self {
+    /// Creates idle operators.
+    pub fn new(stage: Arc<SharedState>, people: People, seed: u64) -> Self {
         let operator = |(person, index)| Operator::new(person, Arc::clone(&stage), seed.wrapping_add(index));
         Self {
             operators: people.operators.into_iter().zip(1..).map(operator).collect(),
@@ -102,16 +102,16 @@ impl Work {
         }
     }
 
-    /// What everybody asked and was told.
+    /// Returns the journal of all operators.
     pub fn into_journal(self) -> Vec<Entry> {
         let all = self.operators.into_iter().chain(self.reader).chain([self.helper]);
         all.flat_map(Operator::into_entries).collect()
     }
 
-    /// A phase of plain changes.
+    /// Runs a phase of plain changes.
     ///
     /// # Errors
-    /// Where the mesh does not answer.
+    /// The mesh does not respond.
     pub async fn plain(&mut self, mesh: &Mesh, length: Duration) -> Result<Phase> {
         let running = self.begin(false);
         let phase = self.count(mesh, PLAIN, length).await;
@@ -119,17 +119,17 @@ impl Work {
         phase
     }
 
-    /// A phase with everything, and what the watchers were told; those of all forms `at_each` node, or one of each.
+    /// Runs a full phase, and returns it with the watchers' events. If `at_each`, every node is watched in every form.
     ///
     /// # Errors
-    /// Where the mesh does not answer, or a watcher is not told.
+    /// The mesh does not respond, or a watcher times out.
     pub async fn full(
         &mut self,
         mesh: &Mesh,
         cluster: &Cluster,
         at_each: bool,
         length: Duration,
-    ) -> Result<(Phase, Vec<Watched>)> {
+    ) -> Result<(Phase, Vec<WatchLog>)> {
         let watchers = Watchers::start(mesh, cluster, at_each).await?;
         let running = self.begin(true);
         let phase = self.count(mesh, FULL, length).await;
@@ -137,17 +137,17 @@ impl Work {
         Ok((phase?, watchers.end(revision).await?))
     }
 
-    /// The same with watchers of all forms at each node, and the leader is killed in the middle and started again.
+    /// Runs a full phase in which the leader is killed and restarted. Every node is watched in every form.
     ///
     /// # Errors
-    /// As [`Work::full`], and where a node cannot be killed or started.
+    /// As [`Work::full`], or a node cannot be killed or started.
     pub fn killed(
         &mut self,
         mesh: &mut Mesh,
         cluster: &Cluster,
         runtime: &Runtime,
         length: Duration,
-    ) -> Result<(Phase, Vec<Watched>)> {
+    ) -> Result<(Phase, Vec<WatchLog>)> {
         let client = self.root.client.clone();
         let watchers = runtime.block_on(Watchers::start(mesh, cluster, true))?;
         let running = {
@@ -181,7 +181,7 @@ impl Work {
         let tracker = tokio::spawn(tracker::track(self.root.client.clone(), Arc::clone(&self.stage)));
         let reader = self.reader.take_if(|_| full).map(|mut reader| {
             tokio::spawn(async move {
-                reader.try_in_vain().await;
+                reader.attempt_forbidden().await;
                 reader
             })
         });
@@ -192,12 +192,12 @@ impl Work {
         }
     }
 
-    /// Lets time pass, and counts what is done in it.
+    /// Measures the running workload for `length`.
     async fn count(&self, mesh: &Mesh, name: &'static str, length: Duration) -> Result<Phase> {
         tokio::time::sleep(length / WARM_UP_SHARE).await;
-        let from = self.mark(mesh).await?;
+        let from = self.sample(mesh).await?;
         tokio::time::sleep(length - length / WARM_UP_SHARE).await;
-        let to = self.mark(mesh).await?;
+        let to = self.sample(mesh).await?;
         Ok(Phase {
             name,
             counted: to.at - from.at,
@@ -208,11 +208,11 @@ impl Work {
         })
     }
 
-    async fn mark(&self, mesh: &Mesh) -> Result<Mark> {
+    async fn sample(&self, mesh: &Mesh) -> Result<Sample> {
         let nodes = mesh.info().clusters.iter().flat_map(|cluster| &cluster.nodes);
         let pids: Vec<_> = nodes.map(|node| node.pid).collect();
         let revision = revision(&self.root.client).await?;
-        Ok(Mark {
+        Ok(Sample {
             at: Instant::now(),
             acknowledged: self.stage.acknowledged.load(Ordering::Relaxed),
             revision,
@@ -221,11 +221,11 @@ impl Work {
         })
     }
 
-    /// Stops everybody, and waits until drains have ended. Answers the revision then.
+    /// Stops all operators, and waits until all drains have ended. Returns the revision at that point.
     async fn end(&mut self, running: Running) -> Result<u64> {
         self.stage.stop.store(true, Ordering::Relaxed);
         let gone = |_| Error::Late {
-            what: "an operator, who is gone".to_owned(),
+            what: "an operator's task, which failed".to_owned(),
             seconds: 0,
         };
         for operator in running.operators {

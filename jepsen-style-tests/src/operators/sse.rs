@@ -8,13 +8,13 @@ use http_body_util::{BodyExt as _, Empty};
 use hyper::{body::Incoming, client::conn::http2, client::conn::http2::SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 
-/// How long opening a stream may take.
+/// Timeout for opening a stream.
 const OPEN_WITHIN: Duration = Duration::from_secs(5);
 
-/// How long a stream may say nothing: it tells of progress every second.
+/// Maximum silence on a stream, which reports progress every second.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 
-/// Where events are read, and as whom.
+/// The endpoints and credential for reading events.
 #[derive(Clone)]
 pub struct Source {
     /// TLS of the mesh.
@@ -29,7 +29,7 @@ pub struct Source {
 pub struct Events {
     body: Incoming,
     arrived: BytesMut,
-    /// The stream ends with it.
+    /// Dropping this ends the stream.
     _send: SendRequest<Empty<Bytes>>,
 }
 
@@ -39,10 +39,10 @@ pub struct Event {
 }
 
 impl Events {
-    /// Opens the watch of everything at a node, behind `token` where there is one.
+    /// Opens a watch of all records at a node. It resumes after `token`, unless that is empty.
     ///
     /// # Errors
-    /// What went wrong, in words.
+    /// The connection or the request fails.
     pub async fn open(source: &Source, at: usize, token: &str) -> Result<Self, String> {
         let endpoint = source.endpoints.get(at % source.endpoints.len().max(1));
         let endpoint = endpoint.ok_or("no endpoint")?.clone();
@@ -72,14 +72,14 @@ impl Events {
         };
         match tokio::time::timeout(OPEN_WITHIN, opening).await {
             Ok(opened) => opened,
-            Err(_) => Err("no answer".to_owned()),
+            Err(_) => Err("timed out opening the stream".to_owned()),
         }
     }
 
-    /// The next event. Safe to be dropped while it waits.
+    /// Returns the next event. Cancel-safe.
     ///
     /// # Errors
-    /// The stream ended, or nothing came for long.
+    /// The stream ended or timed out.
     pub async fn next(&mut self) -> Result<Event, String> {
         loop {
             if let Some(end) = end_of_event(&self.arrived) {
@@ -94,13 +94,13 @@ impl Events {
                 }
                 Ok(Some(Err(error))) => return Err(error.to_string()),
                 Ok(None) => return Err("the stream ended".to_owned()),
-                Err(_) => return Err("silence".to_owned()),
+                Err(_) => return Err("timed out waiting for an event".to_owned()),
             }
         }
     }
 }
 
-/// Behind the empty line that ends an event. Line by line, since lines are long.
+/// Returns the offset after the empty line that ends an event. Scans line by line, because lines are long.
 fn end_of_event(arrived: &[u8]) -> Option<usize> {
     let mut rest = arrived;
     loop {
@@ -113,7 +113,7 @@ fn end_of_event(arrived: &[u8]) -> Option<usize> {
 }
 
 impl Event {
-    /// All of it.
+    /// Returns the raw event.
     pub fn bytes(&self) -> &[u8] {
         &self.text
     }
@@ -129,7 +129,7 @@ impl Event {
         self.field("event: ")
     }
 
-    /// Where to go on behind it.
+    /// Returns the token for resuming after this event.
     pub fn id(&self) -> &str {
         self.field("id: ")
     }
@@ -139,7 +139,7 @@ impl Event {
         self.field("data: ")
     }
 
-    /// The revision that it is about: the message's last field.
+    /// Returns the event's revision, which is the message's last field.
     pub fn revision(&self) -> Option<u64> {
         let (_, behind) = self.data().rsplit_once("\"revision\":")?;
         let digits = behind.trim_end_matches('}');
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_is_taken_apart() {
+    fn event_fields_are_parsed() {
         let text = "event: unit\nid: abc\ndata: {\"unit\":{\"revision\":3},\"token\":\"abc\",\"revision\":17}\n\n";
         let event = Event { text: text.into() };
         assert_eq!((event.name(), event.id(), event.revision()), ("unit", "abc", Some(17)));

@@ -1,4 +1,4 @@
-//! What operators work on, and what they know of it: shared, as a team shares a board.
+//! The state that the operators share: the records that they work on, and the pending requests.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -14,21 +14,21 @@ use proto::v1::{ApplyClusterRequest, Cluster, PatchConfigRequest, Peer, Register
 
 use crate::{Result, error::Doing as _};
 
-/// The peers that one mass drain selects.
+/// Number of peers that one mass drain selects.
 const BATCH: usize = 25;
 
-/// Calls under way at once while the mesh is filled.
+/// Number of concurrent calls while the mesh is populated.
 const WIDTH: usize = 32;
 
 /// The setting that operators edit: it has no effect on a cluster whose members stay as they are.
 pub const EDITED: &str = "policy.learner_lag";
 
-/// What is known of a peer: as it was at a revision.
+/// The last known state of a peer.
 #[derive(Debug, Clone)]
-pub struct Known {
+pub struct KnownPeer {
     /// Its id.
     pub id: String,
-    /// The batch whose mass drains select it; the others are drained one by one.
+    /// The batch whose mass drains select it. Peers without a batch are drained individually.
     pub batch: Option<usize>,
     /// Its ETag.
     pub etag: String,
@@ -36,11 +36,11 @@ pub struct Known {
     pub status: peer::Status,
     /// The label `count`.
     pub count: u64,
-    /// When it was so.
+    /// The revision of this state.
     pub revision: u64,
 }
 
-impl Known {
+impl KnownPeer {
     fn of(peer: &Peer, batch: Option<usize>) -> Self {
         Self {
             id: peer.id.clone(),
@@ -52,7 +52,7 @@ impl Known {
         }
     }
 
-    /// Takes what is newer.
+    /// Updates the state if `peer` is newer.
     pub fn learn(&mut self, peer: &Peer) {
         if peer.id == self.id && peer.changed_revision > self.revision {
             *self = Self::of(peer, self.batch);
@@ -60,7 +60,7 @@ impl Known {
     }
 }
 
-/// The label that changes under `If-Match` count up.
+/// Returns the counter label, which conditional (`If-Match`) changes increment.
 pub fn count(peer: &Peer) -> u64 {
     peer.labels
         .get("count")
@@ -68,59 +68,59 @@ pub fn count(peer: &Peer) -> u64 {
         .unwrap_or(0)
 }
 
-/// What becomes of the peers that one selector selects.
+/// The drain state of the peers that one selector selects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Batch {
-    /// Nothing.
+    /// No drain is requested or running.
     Free,
-    /// Somebody asked for their drain.
+    /// An operator has requested their drain.
     Asked,
-    /// It was approved at this time.
+    /// Their drain was approved at this time.
     Runs(Instant),
 }
 
-/// A request that waits for somebody else.
+/// A request that waits for approval.
 #[derive(Debug, Clone)]
 pub struct Pending {
     /// Its id.
     pub id: String,
-    /// Who asked.
+    /// The requesting operator.
     pub requester: std::sync::Arc<str>,
-    /// Whether it takes an admin.
+    /// True if an admin must decide.
     pub admin: bool,
     /// The batch that it would drain.
     pub batch: Option<usize>,
-    /// How many more will decide, at the same time.
+    /// Number of operators that have yet to decide on it.
     pub deciders: u32,
 }
 
-/// The board.
-pub struct Stage {
+/// The operators' shared state.
+pub struct SharedState {
     /// The peers.
-    pub peers: Vec<Mutex<Known>>,
+    pub peers: Vec<Mutex<KnownPeer>>,
     /// The clusters' descriptors, and their ETags.
     pub clusters: Vec<Mutex<Cluster>>,
     /// The batches.
     pub batches: Mutex<Vec<Batch>>,
-    /// How many of them are drained at once.
+    /// Maximum number of batches drained at once.
     pub batches_at_once: usize,
-    /// What waits.
+    /// The requests that wait for approval.
     pub pending: Mutex<VecDeque<Pending>>,
-    /// Whether there are approvals and mass drains now.
+    /// True during a full phase, which has approvals and mass drains.
     pub full: AtomicBool,
-    /// Set once everybody is to finish what they do.
+    /// Set to make all operators stop.
     pub stop: AtomicBool,
-    /// What was acknowledged since the beginning.
+    /// Number of acknowledged changes since the start.
     pub acknowledged: AtomicU64,
     next: AtomicU64,
     edits: AtomicU64,
 }
 
-impl Stage {
-    /// Fills a mesh: clusters, and peers in them, and the rules on approvals last.
+impl SharedState {
+    /// Populates a mesh with clusters and peers, then sets the approval rules.
     ///
     /// # Errors
-    /// Where the mesh refuses any of it.
+    /// The mesh rejects a request.
     pub async fn set(root: &Client, peers: usize, clusters: usize, batches_at_once: usize) -> Result<Self> {
         settings(root, &[("limits.clusters", "1000"), ("approvals.ttl", "60000")]).await?;
         let made = (0..clusters).map(|index| async move {
@@ -136,7 +136,7 @@ impl Stage {
                 .map(|answer| Mutex::new(answer.message))
         });
         let clusters: Vec<_> = futures::stream::iter(made).buffered(WIDTH).try_collect().await?;
-        // Two fifths of them, in whole batches.
+        // Two fifths of the peers belong to batches.
         let batches = (peers * 2 / 5 / BATCH).max(1);
         let cluster_count = clusters.len().max(1);
         let made = (0..peers).map(|index| async move {
@@ -154,7 +154,7 @@ impl Stage {
                 ..RegisterPeerRequest::default()
             };
             let registered = root.register_peer(request).await.doing("registering a peer")?;
-            Ok::<_, crate::Error>(Mutex::new(Known::of(&registered.message, batch)))
+            Ok::<_, crate::Error>(Mutex::new(KnownPeer::of(&registered.message, batch)))
         });
         let peers = futures::stream::iter(made).buffered(WIDTH).try_collect().await?;
         let rules = [
@@ -177,22 +177,22 @@ impl Stage {
         })
     }
 
-    /// A number that nobody had.
+    /// Returns a new request number.
     pub fn number(&self) -> u64 {
         self.next.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// A value of [`EDITED`] that nobody gave it before.
+    /// Returns a new value for [`EDITED`].
     pub fn edit(&self) -> u64 {
         self.edits.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Whether everybody is to stop.
+    /// Returns true if the operators must stop.
     pub fn is_over(&self) -> bool {
         self.stop.load(Ordering::Relaxed)
     }
 
-    /// Takes what is newer of a peer; others than those of the board are not followed.
+    /// Updates the known state of a shared peer. Ignores other peers.
     pub fn learn(&self, peer: &Peer) {
         let index = peer.id.strip_prefix('p').and_then(|index| index.parse::<usize>().ok());
         if let Some(known) = index.and_then(|index| self.peers.get(index)) {
@@ -200,7 +200,7 @@ impl Stage {
         }
     }
 
-    /// A batch that nobody drains, taken, where not as many are drained as may be: the first one from `from` on.
+    /// Claims the first free batch at or after index `from`. Returns `None` if the maximum number of batches is busy.
     pub fn take_batch(&self, from: usize) -> Option<usize> {
         let mut batches = self.batches.lock();
         let busy = batches.iter().filter(|batch| **batch != Batch::Free).count();
@@ -214,13 +214,13 @@ impl Stage {
         Some(free)
     }
 
-    /// Whether nobody drains the batch that a peer is in, or it is in none.
-    pub fn is_free(&self, known: &Known) -> bool {
+    /// Returns true if the peer has no batch, or its batch is free.
+    pub fn is_free(&self, known: &KnownPeer) -> bool {
         let batches = self.batches.lock();
         known.batch.is_none_or(|batch| batches.get(batch) == Some(&Batch::Free))
     }
 
-    /// Says what became of a batch.
+    /// Sets the state of a batch.
     pub fn put_batch(&self, index: usize, now: Batch) {
         if let Some(batch) = self.batches.lock().get_mut(index) {
             *batch = now;
@@ -228,12 +228,12 @@ impl Stage {
     }
 }
 
-/// The selector of a batch.
+/// Returns the selector of a batch.
 pub fn selector(batch: usize) -> String {
     format!("batch={batch}")
 }
 
-/// A value of a setting.
+/// Wraps text as a setting's value.
 pub fn value(text: &str) -> prost_types::Value {
     prost_types::Value {
         kind: Some(Kind::StringValue(text.to_owned())),
@@ -251,6 +251,6 @@ async fn settings(root: &Client, wanted: &[(&str, &str)]) -> Result<()> {
     };
     root.patch_config(request)
         .await
-        .doing("setting what the run needs")
+        .doing("configuring the mesh")
         .map(drop)
 }

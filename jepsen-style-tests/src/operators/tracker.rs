@@ -1,4 +1,4 @@
-//! Who keeps the board up to date, and who tries what they may not.
+//! Background tasks: one refreshes the shared state, and one attempts forbidden changes.
 
 use std::{
     sync::Arc,
@@ -9,27 +9,27 @@ use api_client::{Client, methods::CordonPeer};
 use proto::v1::{CordonPeerRequest, ListOperationsRequest, ListPeersRequest, operation, peer};
 
 use super::{
-    stage::{self, Batch, Stage},
+    stage::{self, Batch, SharedState},
     work::Operator,
 };
 use crate::{Error, Result};
 
-/// From one look at the mesh to the next.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// Interval between refreshes.
+const REFRESH_EVERY: Duration = Duration::from_millis(500);
 
-/// From one attempt in vain to the next: each second's are noted one by one.
+/// Interval between forbidden attempts. At this rate, the trail records each refusal individually.
 const TRY_EVERY: Duration = Duration::from_millis(200);
 
-/// Puts on the board which drains have ended, and which peers were drained, until everybody stops.
-pub async fn track(client: Client, stage: Arc<Stage>) {
+/// Updates the shared state with finished drains and drained peers, until the operators stop.
+pub async fn track(client: Client, stage: Arc<SharedState>) {
     while !stage.is_over() {
-        look(&client, &stage).await;
-        tokio::time::sleep(LOOK_EVERY).await;
+        refresh(&client, &stage).await;
+        tokio::time::sleep(REFRESH_EVERY).await;
     }
 }
 
-/// What cannot be read now is read the next time.
-async fn look(client: &Client, stage: &Stage) {
+/// Refreshes the shared state once. Errors are ignored, because the next refresh retries.
+async fn refresh(client: &Client, stage: &SharedState) {
     let begun = Instant::now();
     let request = ListOperationsRequest {
         state: operation::State::Running.into(),
@@ -39,7 +39,7 @@ async fn look(client: &Client, stage: &Stage) {
     if let Ok(answer) = client.list_operations(request).await {
         let running: Vec<_> = answer.message.items.into_iter().map(|one| one.selector).collect();
         for (index, batch) in stage.batches.lock().iter_mut().enumerate() {
-            // What was approved after the list was asked for may be missing from it.
+            // A drain that was approved after the list request may be missing from the list.
             let approved = matches!(batch, Batch::Runs(since) if *since < begun);
             if approved && !running.contains(&stage::selector(index)) {
                 *batch = Batch::Free;
@@ -56,14 +56,14 @@ async fn look(client: &Client, stage: &Stage) {
     }
 }
 
-/// Waits until no operation runs. Peers are brought back meanwhile, since mass drains wait for enough of them.
+/// Waits until no operation is running. Reactivates peers meanwhile, because mass drains wait for enough active peers.
 ///
 /// # Errors
-/// Which one runs after all.
+/// An operation is still running after `within`. The error names it.
 pub async fn until_nothing_runs(client: &Client, helper: &mut Operator, within: Duration) -> Result<()> {
     let (start, mut last) = (Instant::now(), String::new());
     while start.elapsed() < within {
-        look(client, &helper.stage).await;
+        refresh(client, &helper.stage).await;
         helper.bring_back().await;
         let request = ListOperationsRequest {
             state: operation::State::Running.into(),
@@ -85,8 +85,8 @@ pub async fn until_nothing_runs(client: &Client, helper: &mut Operator, within: 
 }
 
 impl Operator {
-    /// Tries, as somebody who may only read, to change peers that nobody else names.
-    pub async fn try_in_vain(&mut self) {
+    /// Repeatedly tries to change peers with a read-only token. No other operator uses these peer ids.
+    pub async fn attempt_forbidden(&mut self) {
         while !self.stage.is_over() {
             let mut ask = self.ask("peers.cordon", String::new());
             let id = format!("forbidden-{}", ask.number);
@@ -95,7 +95,7 @@ impl Operator {
                 id,
                 ..CordonPeerRequest::default()
             };
-            // It is written down; what it says is judged in the end.
+            // The outcome is in the journal, and is checked at the end.
             let _ = self.send::<CordonPeer>(ask, request).await;
             tokio::time::sleep(TRY_EVERY).await;
         }

@@ -1,4 +1,4 @@
-//! Those who watch: everything that happens, on every node, as gRPC messages and as server-sent events; and the audit trail.
+//! The watchers: of all records, over gRPC and server-sent events, and of the audit trail.
 
 use std::{
     sync::{
@@ -22,56 +22,57 @@ use super::{
 };
 use crate::{Error, Result, cluster::Cluster, error::Doing as _};
 
-/// How long a watcher may take to begin, and to be told of the last revision.
-const TOLD_WITHIN: Duration = Duration::from_secs(60);
+/// Timeout for a watcher to start, and to reach the last revision.
+const WATCH_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What a watch is of.
+/// The subject of a watch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum What {
+pub enum WatchSubject {
     /// Records of all kinds.
     Records,
     /// The audit trail.
     Trail,
 }
 
-/// What one watcher was told.
+/// The events that one watcher received.
 #[derive(Debug, Clone)]
-pub struct Watched {
-    /// Which one.
+pub struct WatchLog {
+    /// The watcher's name.
     pub name: String,
-    /// Of what.
-    pub what: What,
-    /// Everything behind this revision,
+    /// The subject of its watch.
+    pub what: WatchSubject,
+    /// The revision after which it started.
     pub from: u64,
-    /// and up to this one: each revision, and its content.
-    pub told: Vec<(u64, u64)>,
-    /// Where it ended.
+    /// The received revisions, each with a digest of its content.
+    pub received: Vec<(u64, u64)>,
+    /// The revision at which it ended.
     pub to: u64,
-    /// How often its stream broke off and was taken up again.
+    /// Number of times that its stream was interrupted and resumed.
     pub interrupted: u64,
 }
 
-/// What a reader of events was told: the content is the events' bytes until they are read.
-struct Heard {
-    watched: Watched,
-    /// Where it began.
+/// The result of a server-sent events watcher. Its digests are of raw event bytes until the events are decoded.
+struct RawEvents {
+    watched: WatchLog,
+    /// The token of its start position.
     token: String,
 }
 
-/// All of them at work.
+/// All running watchers.
 pub struct Watchers {
     source: Source,
-    readers: Vec<JoinHandle<Result<Watched>>>,
-    listeners: Vec<JoinHandle<Result<Heard>>>,
+    readers: Vec<JoinHandle<Result<WatchLog>>>,
+    listeners: Vec<JoinHandle<Result<RawEvents>>>,
     until: watch::Sender<u64>,
 }
 
 impl Watchers {
-    /// A watch of everything as messages, one as events, and one of the trail, each at another node; or both of the first
-    /// two `at_each` node. All have begun when it answers.
+    /// Starts a gRPC watch, a server-sent events watch and an audit watch, each at a different node.
+    ///
+    /// If `at_each`, starts the first two at every node. Returns once all have started.
     ///
     /// # Errors
-    /// Where one does not begin in time.
+    /// A watch does not start in time.
     pub async fn start(mesh: &Mesh, cluster: &Cluster, at_each: bool) -> Result<Self> {
         let observer = people::token(mesh, "observer", "mesh.observe")?;
         let token = std::fs::read_to_string(&observer).map_err(|error| Error::File { path: observer, error })?;
@@ -89,7 +90,7 @@ impl Watchers {
         let begun = Arc::new(AtomicU64::new(0));
         let (mut readers, mut listeners) = (Vec::new(), Vec::new());
         for (at, (node, _)) in cluster.nodes().iter().enumerate() {
-            // As with the operators: some HTTP/3, some HTTP/2.
+            // Mix HTTP/3 and HTTP/2, as the operators do.
             let transport = if at % 2 == 1 { "auto" } else { "h2" };
             let client = people::person(mesh, "observer", "mesh.observe", transport, at)?.client;
             let name = format!("gRPC at node {node}");
@@ -108,7 +109,7 @@ impl Watchers {
         let all = (readers.len() + listeners.len()) as u64;
         let start = Instant::now();
         while begun.load(Ordering::Relaxed) < all {
-            if start.elapsed() > TOLD_WITHIN {
+            if start.elapsed() > WATCH_TIMEOUT {
                 return Err(late("all watches to begin"));
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -121,29 +122,29 @@ impl Watchers {
         })
     }
 
-    /// Lets all be told of everything up to a revision, ends them, and answers what they were told. Events are read
-    /// once more from history, and compared with those that were heard, byte by byte.
+    /// Waits until all watchers have reached `revision`, and returns their events. Server-sent events are read again
+    /// from history, and compared byte by byte with the live ones.
     ///
     /// # Errors
-    /// Where one is not told in time.
-    pub async fn end(self, revision: u64) -> Result<Vec<Watched>> {
-        // They end by themselves once they are told; an error is only that nobody listens any more.
+    /// A watcher does not reach the revision in time.
+    pub async fn end(self, revision: u64) -> Result<Vec<WatchLog>> {
+        // Each watcher ends once it reaches the revision. An error only means that all have already ended.
         let _ = self.until.send(revision);
         let mut all = Vec::new();
         for reader in self.readers {
             all.push(ended(reader).await?);
         }
-        let mut heard = Vec::new();
+        let mut raw = Vec::new();
         for listener in self.listeners {
-            heard.push(ended(listener).await?);
+            raw.push(ended(listener).await?);
         }
-        if let Some(first) = heard.iter().min_by_key(|heard| heard.watched.from) {
-            let to = heard.iter().map(|heard| heard.watched.to).max().unwrap_or(0);
+        if let Some(first) = raw.iter().min_by_key(|raw| raw.watched.from) {
+            let to = raw.iter().map(|raw| raw.watched.to).max().unwrap_or(0);
             let read = read_again(&self.source, &first.token, first.watched.from, to).await?;
-            for mut one in heard {
-                for (revision, content) in &mut one.watched.told {
+            for mut one in raw {
+                for (revision, content) in &mut one.watched.received {
                     let same = read.events.get(revision).filter(|(bytes, _)| *bytes == *content);
-                    // What does not read the same from history is told as something that never happened.
+                    // An event that differs from history gets digest 0, so that the check reports it.
                     *content = same.map_or(0, |(_, unit)| *unit);
                 }
                 all.push(one.watched);
@@ -157,31 +158,31 @@ impl Watchers {
 fn late(what: &str) -> Error {
     Error::Late {
         what: what.to_owned(),
-        seconds: TOLD_WITHIN.as_secs(),
+        seconds: WATCH_TIMEOUT.as_secs(),
     }
 }
 
 async fn ended<T>(task: JoinHandle<Result<T>>) -> Result<T> {
-    match tokio::time::timeout(TOLD_WITHIN, task).await {
+    match tokio::time::timeout(WATCH_TIMEOUT, task).await {
         Ok(Ok(ended)) => ended,
         Ok(Err(_)) => Err(late("a watcher, which ended by itself")),
-        Err(_) => Err(late("a watcher to be told of the last revision")),
+        Err(_) => Err(late("a watcher to reach the last revision")),
     }
 }
 
-impl Watched {
-    fn new(name: String, what: What) -> Self {
+impl WatchLog {
+    fn new(name: String, what: WatchSubject) -> Self {
         Self {
             name,
             what,
             from: u64::MAX,
-            told: Vec::new(),
+            received: Vec::new(),
             to: 0,
             interrupted: 0,
         }
     }
 
-    /// Notes where it begins; true the first time.
+    /// Records the start revision. Returns true on the first call.
     fn begins(&mut self, revision: u64) -> bool {
         let first = self.from == u64::MAX;
         if first {
@@ -192,8 +193,8 @@ impl Watched {
 }
 
 /// Watches all records through the SDK.
-async fn records(client: Client, name: String, until: watch::Receiver<u64>, begun: Arc<AtomicU64>) -> Result<Watched> {
-    let watched = Watched::new(name, What::Records);
+async fn records(client: Client, name: String, until: watch::Receiver<u64>, begun: Arc<AtomicU64>) -> Result<WatchLog> {
+    let watched = WatchLog::new(name, WatchSubject::Records);
     let watch = client.watch::<WatchMesh>(v1::WatchRequest::default());
     follow(watch, watched, until, begun, |message| match &message.message {
         Some(watch_message::Message::Unit(unit)) => Some(journal::digest(unit)),
@@ -203,8 +204,8 @@ async fn records(client: Client, name: String, until: watch::Receiver<u64>, begu
 }
 
 /// Watches the trail through the SDK.
-async fn trail(client: Client, until: watch::Receiver<u64>, begun: Arc<AtomicU64>) -> Result<Watched> {
-    let watched = Watched::new("the audit trail".to_owned(), What::Trail);
+async fn trail(client: Client, until: watch::Receiver<u64>, begun: Arc<AtomicU64>) -> Result<WatchLog> {
+    let watched = WatchLog::new("the audit trail".to_owned(), WatchSubject::Trail);
     let watch = client.watch::<WatchAudit>(v1::WatchAuditRequest::default());
     follow(watch, watched, until, begun, |message| match &message.message {
         Some(watch_audit_message::Message::Record(record)) => Some(journal::digest(record)),
@@ -213,15 +214,15 @@ async fn trail(client: Client, until: watch::Receiver<u64>, begun: Arc<AtomicU64
     .await
 }
 
-/// Notes what a watch tells until it is at the revision that is waited for.
+/// Records a watch's events until it reaches the target revision.
 async fn follow<M: WatchMethod>(
     watch: Watch<M>,
-    mut watched: Watched,
+    mut watched: WatchLog,
     mut until: watch::Receiver<u64>,
     begun: Arc<AtomicU64>,
     digest: impl Fn(&M::Response) -> Option<u64>,
-) -> Result<Watched> {
-    let mut watch = watch.patience(TOLD_WITHIN);
+) -> Result<WatchLog> {
+    let mut watch = watch.patience(WATCH_TIMEOUT);
     while watched.to < *until.borrow_and_update() {
         let event = tokio::select! {
             event = watch.next() => event.doing("watching")?,
@@ -241,7 +242,7 @@ async fn follow<M: WatchMethod>(
             begun.fetch_add(1, Ordering::Relaxed);
         }
         if let Some(digest) = digest(&message) {
-            watched.told.push((revision, digest));
+            watched.received.push((revision, digest));
             watched.to = revision;
         } else if part == Part::Progress {
             watched.to = revision;
@@ -250,23 +251,24 @@ async fn follow<M: WatchMethod>(
     Ok(watched)
 }
 
-/// Watches all records as events, and goes to the next node where a stream ends. It only notes what the bytes are: they
-/// are read afterwards, so that reading them takes nothing from who is measured.
+/// Watches all records as server-sent events, and moves to the next node if a stream ends.
+///
+/// It only hashes the bytes. Decoding happens afterwards, so that it takes no CPU from the measurement.
 async fn listen(
     source: Source,
     first: usize,
     name: String,
     mut until: watch::Receiver<u64>,
     begun: Arc<AtomicU64>,
-) -> Result<Heard> {
-    let mut heard = Heard {
-        watched: Watched::new(name, What::Records),
+) -> Result<RawEvents> {
+    let mut raw = RawEvents {
+        watched: WatchLog::new(name, WatchSubject::Records),
         token: String::new(),
     };
     let (mut at, mut token, mut failing) = (first, String::new(), None);
     loop {
         if let Ok(mut events) = sse::Events::open(&source, at, &token).await {
-            while heard.watched.to < *until.borrow_and_update() {
+            while raw.watched.to < *until.borrow_and_update() {
                 let event = tokio::select! {
                     event = events.next() => event,
                     _ = until.changed() => continue,
@@ -276,28 +278,28 @@ async fn listen(
                     break;
                 };
                 failing = None;
-                if event.name() == "begun" && heard.watched.begins(revision) {
+                if event.name() == "begun" && raw.watched.begins(revision) {
                     begun.fetch_add(1, Ordering::Relaxed);
-                    event.id().clone_into(&mut heard.token);
+                    event.id().clone_into(&mut raw.token);
                 }
                 if event.name() == "unit" {
-                    heard.watched.told.push((revision, journal::of_bytes(event.bytes())));
+                    raw.watched.received.push((revision, journal::of_bytes(event.bytes())));
                 }
                 if event.name() != "begun" {
-                    heard.watched.to = revision;
+                    raw.watched.to = revision;
                 }
                 if !event.id().is_empty() {
                     event.id().clone_into(&mut token);
                 }
             }
         }
-        if heard.watched.to >= *until.borrow() {
-            return Ok(heard);
+        if raw.watched.to >= *until.borrow() {
+            return Ok(raw);
         }
-        if failing.get_or_insert_with(Instant::now).elapsed() > TOLD_WITHIN {
+        if failing.get_or_insert_with(Instant::now).elapsed() > WATCH_TIMEOUT {
             return Err(late("a stream of events"));
         }
-        heard.watched.interrupted += 1;
+        raw.watched.interrupted += 1;
         at += 1;
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
@@ -305,15 +307,15 @@ async fn listen(
 
 /// Events that were read from history.
 struct Read {
-    watched: Watched,
-    /// By revision: the event's bytes, and the unit in it.
+    watched: WatchLog,
+    /// By revision: digests of the event's bytes and of its unit.
     events: std::collections::BTreeMap<u64, (u64, u64)>,
 }
 
-/// Reads the events between two revisions again, whole.
+/// Reads and decodes the events between two revisions from history.
 async fn read_again(source: &Source, token: &str, from: u64, to: u64) -> Result<Read> {
     let mut read = Read {
-        watched: Watched::new("events, read again".to_owned(), What::Records),
+        watched: WatchLog::new("events, read again".to_owned(), WatchSubject::Records),
         events: std::collections::BTreeMap::new(),
     };
     read.watched.begins(from);
@@ -326,9 +328,9 @@ async fn read_again(source: &Source, token: &str, from: u64, to: u64) -> Result<
             .ok_or_else(|| failed(format!("an event {}", event.name())))?;
         if event.name() == "unit" {
             let message = proto::json::from_slice::<v1::WatchMessage>(event.data().as_bytes());
-            let message = message.map_err(|error| failed(format!("an event that is none: {error}")))?;
+            let message = message.map_err(|error| failed(format!("invalid event: {error}")))?;
             let unit = book::unit_digest(&message);
-            read.watched.told.push((revision, unit));
+            read.watched.received.push((revision, unit));
             read.events.insert(revision, (journal::of_bytes(event.bytes()), unit));
         }
         if event.name() != "begun" {

@@ -1,4 +1,4 @@
-//! One operator's work: changes of peers, one after the other, as the board suggests them.
+//! One operator's workload: a sequence of changes to the shared peers.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -15,27 +15,27 @@ use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 use super::{
     journal::{End, Entry, Record, ticket},
     people::Person,
-    stage::{Known, Stage},
+    stage::{KnownPeer, SharedState},
 };
 
-/// Of a thousand changes, how many are asked for twice with one idempotency key.
+/// Share of changes that are sent twice under one idempotency key, per thousand.
 const AGAIN_PER_MILLE: u32 = 40;
 
-/// Of those, every so many-th has its key used for something else besides.
+/// For one in this many of those, the key is also reused for a different request.
 const REUSED_EVERY: u64 = 4;
 
 /// One operator at work.
 pub struct Operator {
     pub(super) person: Person,
-    pub(super) stage: Arc<Stage>,
+    pub(super) stage: Arc<SharedState>,
     pub(super) rng: StdRng,
     pub(super) entries: Vec<Entry>,
-    /// Peers that this one registered for a while.
+    /// Temporary peers that this operator has registered.
     extras: Vec<String>,
 }
 
-/// What is asked for, beside the request itself.
-pub(super) struct Ask {
+/// The journal metadata of a request.
+pub(super) struct Intent {
     pub action: &'static str,
     pub target: String,
     pub number: u64,
@@ -43,8 +43,8 @@ pub(super) struct Ask {
 }
 
 impl Operator {
-    /// Somebody who has done nothing yet.
-    pub fn new(person: Person, stage: Arc<Stage>, seed: u64) -> Self {
+    /// Creates an operator with an empty journal.
+    pub fn new(person: Person, stage: Arc<SharedState>, seed: u64) -> Self {
         Self {
             person,
             stage,
@@ -54,7 +54,7 @@ impl Operator {
         }
     }
 
-    /// Works until everybody stops.
+    /// Works until the stop signal.
     pub async fn work(&mut self) {
         while !self.stage.is_over() {
             if !self.approvals().await {
@@ -63,14 +63,14 @@ impl Operator {
         }
     }
 
-    /// What this one asked and was told.
+    /// Returns this operator's journal.
     pub fn into_entries(self) -> Vec<Entry> {
         self.entries
     }
 
-    /// Something that a change may leave behind and nothing else does.
-    pub(super) fn ask(&self, action: &'static str, target: String) -> Ask {
-        Ask {
+    /// Starts a new logical request with a unique number.
+    pub(super) fn ask(&self, action: &'static str, target: String) -> Intent {
+        Intent {
             action,
             target,
             number: self.stage.number(),
@@ -78,8 +78,8 @@ impl Operator {
         }
     }
 
-    /// Sends a change and writes down what came of it; some twice with one key, one after the other or at once.
-    pub(super) async fn send<M>(&mut self, ask: Ask, mut request: M::Request) -> Result<Answer<M::Response>, Error>
+    /// Sends a change and records its outcome. Some are sent twice under one key, sequentially or concurrently.
+    pub(super) async fn send<M>(&mut self, ask: Intent, mut request: M::Request) -> Result<Answer<M::Response>, Error>
     where
         M: Method,
         M::Request: Mutation + Clone,
@@ -112,7 +112,7 @@ impl Operator {
         self.person.client.call::<M>(request, CallOptions::default()).await
     }
 
-    /// Uses a key for something else than it stands for.
+    /// Reuses an idempotency key for a different request.
     async fn reuse(&mut self, of: u64) {
         let id = format!("never-{of}");
         let ask = self.ask("peers.cordon", format!("peer/{id}"));
@@ -126,9 +126,9 @@ impl Operator {
         self.note(&ask, &answer);
     }
 
-    fn note<R: Record>(&mut self, ask: &Ask, answer: &Result<Answer<R>, Error>) {
+    fn note<R: Record>(&mut self, ask: &Intent, answer: &Result<Answer<R>, Error>) {
         let end = End::of(answer, ask.action.starts_with("approvals."));
-        if end.is_news() {
+        if end.is_first_ack() {
             self.stage
                 .acknowledged
                 .fetch_add(1, std::sync::atomic::Ordering::Relaxed);
@@ -143,7 +143,7 @@ impl Operator {
         });
     }
 
-    /// One change of some peer, of which all others may change the same one.
+    /// Changes a random peer. Other operators may change it concurrently.
     async fn change_a_peer(&mut self) {
         let index = self.rng.random_range(0..self.stage.peers.len());
         let known = self.stage.peers[index].lock().clone();
@@ -153,8 +153,8 @@ impl Operator {
                 0..50 => self.count_up(&known).await,
                 50..76 => self.describe(&known).await,
                 76..88 => self.cordon(&known).await,
-                88..92 if self.person.admin => return self.come_and_go().await,
-                // Those of the batches are drained together; now and then somebody does not know.
+                88..92 if self.person.admin => return self.toggle_temporary_peer().await,
+                // Peers in batches are normally drained together, but occasionally one is drained alone.
                 88..95 if known.batch.is_none() || dice == 88 => self.drain(&known).await,
                 _ => self.describe(&known).await,
             },
@@ -164,7 +164,7 @@ impl Operator {
                 _ => self.describe(&known).await,
             },
             peer::Status::Draining | peer::Status::Drained | peer::Status::Unspecified => match dice {
-                // What is drained together is left alone until that is over; now and then somebody does not know.
+                // Peers in a mass drain are normally left alone until it ends, but occasionally one is undrained.
                 0..50 if dice == 0 || self.stage.is_free(&known) => self.undrain(&known).await,
                 50..75 => self.count_up(&known).await,
                 _ => self.describe(&known).await,
@@ -172,20 +172,20 @@ impl Operator {
         };
         match answer {
             Ok(answer) => self.stage.learn(&answer.message),
-            Err(_) => self.look(&known.id).await,
+            Err(_) => self.refresh(&known.id).await,
         }
     }
 
-    /// What a conflict is answered with by somebody who wants to go on: a look at the record.
-    async fn look(&self, id: &str) {
+    /// Reads a peer again after a conflict, as a real operator would.
+    async fn refresh(&self, id: &str) {
         let request = GetPeerRequest { id: id.to_owned() };
         if let Ok(answer) = self.person.client.get_peer(request).await {
             self.stage.learn(&answer.message);
         }
     }
 
-    /// Read, change, write where nobody else did: no change of the label may be lost.
-    async fn count_up(&mut self, known: &Known) -> Result<Answer<Peer>, Error> {
+    /// Increments the counter label with a conditional write. No increment may be lost.
+    async fn count_up(&mut self, known: &KnownPeer) -> Result<Answer<Peer>, Error> {
         let mut ask = self.ask("peers.patch", format!("peer/{}", known.id));
         let labels = BTreeMap::from([
             ("count".to_owned(), (known.count + 1).to_string()),
@@ -201,8 +201,8 @@ impl Operator {
         self.send::<PatchPeer>(ask, request).await
     }
 
-    /// A change that does not depend on what was there.
-    async fn describe(&mut self, known: &Known) -> Result<Answer<Peer>, Error> {
+    /// Makes an unconditional change.
+    async fn describe(&mut self, known: &KnownPeer) -> Result<Answer<Peer>, Error> {
         let mut ask = self.ask("peers.patch", format!("peer/{}", known.id));
         ask.mark = Some(format!("metadata/{}", ask.number));
         let request = PatchPeerRequest {
@@ -213,15 +213,15 @@ impl Operator {
         self.send::<PatchPeer>(ask, request).await
     }
 
-    /// Sometimes only where the peer is as it was seen.
-    fn if_match(&mut self, known: &Known) -> String {
+    /// Returns the known ETag one time in three, and otherwise no precondition.
+    fn if_match(&mut self, known: &KnownPeer) -> String {
         match self.rng.random_range(0..3) {
             0 => known.etag.clone(),
             _ => String::new(),
         }
     }
 
-    async fn cordon(&mut self, known: &Known) -> Result<Answer<Peer>, Error> {
+    async fn cordon(&mut self, known: &KnownPeer) -> Result<Answer<Peer>, Error> {
         let ask = self.ask("peers.cordon", format!("peer/{}", known.id));
         let request = CordonPeerRequest {
             id: known.id.clone(),
@@ -231,7 +231,7 @@ impl Operator {
         self.send::<CordonPeer>(ask, request).await
     }
 
-    async fn uncordon(&mut self, known: &Known) -> Result<Answer<Peer>, Error> {
+    async fn uncordon(&mut self, known: &KnownPeer) -> Result<Answer<Peer>, Error> {
         let ask = self.ask("peers.uncordon", format!("peer/{}", known.id));
         let request = UncordonPeerRequest {
             id: known.id.clone(),
@@ -241,7 +241,7 @@ impl Operator {
         self.send::<UncordonPeer>(ask, request).await
     }
 
-    async fn drain(&mut self, known: &Known) -> Result<Answer<Peer>, Error> {
+    async fn drain(&mut self, known: &KnownPeer) -> Result<Answer<Peer>, Error> {
         let ask = self.ask("peers.drain", format!("peer/{}", known.id));
         let request = DrainPeerRequest {
             id: known.id.clone(),
@@ -251,7 +251,7 @@ impl Operator {
         self.send::<DrainPeer>(ask, request).await
     }
 
-    async fn undrain(&mut self, known: &Known) -> Result<Answer<Peer>, Error> {
+    async fn undrain(&mut self, known: &KnownPeer) -> Result<Answer<Peer>, Error> {
         let ask = self.ask("peers.undrain", format!("peer/{}", known.id));
         let request = UndrainPeerRequest {
             id: known.id.clone(),
@@ -261,7 +261,7 @@ impl Operator {
         self.send::<UndrainPeer>(ask, request).await
     }
 
-    /// Brings back what is drained, so that no drain waits for a cluster to have more active peers.
+    /// Undrains and uncordons peers, so that no drain waits for more active peers in its cluster.
     pub async fn bring_back(&mut self) {
         for index in 0..self.stage.peers.len() {
             let known = self.stage.peers[index].lock().clone();
@@ -274,13 +274,13 @@ impl Operator {
             };
             match answer {
                 Ok(answer) => self.stage.learn(&answer.message),
-                Err(_) => self.look(&known.id).await,
+                Err(_) => self.refresh(&known.id).await,
             }
         }
     }
 
-    /// A peer of some weight comes, and goes when its operator has time again.
-    async fn come_and_go(&mut self) {
+    /// Registers a temporary peer with a random weight, or deregisters the previous one.
+    async fn toggle_temporary_peer(&mut self) {
         if let Some(id) = self.extras.pop() {
             let ask = self.ask("peers.deregister", format!("peer/{id}"));
             let request = DeregisterPeerRequest {

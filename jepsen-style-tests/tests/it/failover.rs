@@ -16,7 +16,7 @@ fn the_first_write_after_a_kill_of_the_leader_takes_less_than_five_seconds() {
         |_, _| {},
     )
     .unwrap();
-    println!("{}", report.told());
+    println!("{}", report.summary());
     assert_eq!(report.trials.len(), 3);
-    assert!(report.worst() < Duration::from_secs(5), "\n{}", report.told());
+    assert!(report.worst() < Duration::from_secs(5), "\n{}", report.summary());
 }

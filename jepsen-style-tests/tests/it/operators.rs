@@ -1,11 +1,11 @@
-//! Many operators under approvals, with mass drains, watches and the trail; and the judge judged by bugs that are planted
-//! in what was recorded.
+//! Runs many operators with approvals, mass drains and watches. Then tests the checker by planting bugs in the
+//! recording.
 
 use std::time::Duration;
 
 use meshkit_jepsen_style_tests::operators::{
     Evidence, Plan, Verdict,
-    book::Book,
+    book::TrailIndex,
     check,
     journal::{self, End},
     run,
@@ -31,11 +31,11 @@ fn nothing_is_lost_or_doubled_among_many_operators() {
         environment: Vec::new(),
     };
     let verdict = run(&plan, true, |_| {}).unwrap();
-    assert!(verdict.is_good(), "seed {}\n{}", plan.seed, verdict.told());
-    println!("{}", verdict.told());
+    assert!(verdict.is_good(), "seed {}\n{}", plan.seed, verdict.summary());
+    println!("{}", verdict.summary());
     assert_eq!(check(&evidence(&verdict, verdict.trail.clone())), Vec::<String>::new());
     for (name, plant, found) in PLANTED {
-        let mut planted = Story {
+        let mut planted = Recording {
             trail: verdict.trail.clone(),
             evidence: verdict.evidence.clone(),
         };
@@ -59,19 +59,19 @@ fn evidence(verdict: &Verdict, trail: Vec<AuditRecord>) -> Evidence {
     }
 }
 
-fn book(trail: &[AuditRecord]) -> Book {
-    let mut book = Book::default();
+fn book(trail: &[AuditRecord]) -> TrailIndex {
+    let mut book = TrailIndex::default();
     trail.iter().for_each(|record| book.take(record));
     book
 }
 
-/// What was recorded, to be falsified.
-struct Story {
+/// A recorded run, to plant bugs in.
+struct Recording {
     trail: Vec<AuditRecord>,
     evidence: Evidence,
 }
 
-type Plant = fn(&mut Story) -> Option<()>;
+type Plant = fn(&mut Recording) -> Option<()>;
 
 const PLANTED: &[(&str, Plant, &str)] = &[
     (
@@ -81,11 +81,11 @@ const PLANTED: &[(&str, Plant, &str)] = &[
     ),
     ("a hole in the trail", lost, "follows"),
     ("a change that was carried out twice", doubled, "more than once"),
-    ("the same, by its effect alone", doubled_unsigned, "left its mark"),
+    ("a duplicate change without a ticket", doubled_unsigned, "left its mark"),
     (
         "a change that was rejected and took effect",
         rejected_applied,
-        "rejected, and the trail says otherwise",
+        "rejected, but the trail disagrees",
     ),
     (
         "a rejection without an audit record",
@@ -95,7 +95,7 @@ const PLANTED: &[(&str, Plant, &str)] = &[
     (
         "a retry that is not in the trail",
         retry_lost,
-        "answers were stored ones",
+        "responses were replays",
     ),
     ("a lost update", lost_update, "by one"),
     (
@@ -103,7 +103,7 @@ const PLANTED: &[(&str, Plant, &str)] = &[
         wrong_answer,
         "does not show the record",
     ),
-    ("somebody else's name in the trail", wrong_actor, "by somebody else"),
+    ("another actor in the trail", wrong_actor, "wrong actor"),
     ("a request that is carried out twice", approved_twice, "went through"),
     ("a request that takes effect unapproved", unapproved, "left its mark"),
     ("a mass drain beyond its bound", beyond_bound, "at once, not"),
@@ -124,17 +124,17 @@ const PLANTED: &[(&str, Plant, &str)] = &[
         "the first that differs",
     ),
     (
-        "a watcher that was told twice",
+        "a watcher that received a duplicate",
         watcher_doubled,
         "the first that differs",
     ),
     (
-        "a watcher that was told in another order",
+        "a watcher that received events out of order",
         watcher_swapped,
         "the first that differs",
     ),
     (
-        "a watcher that was told something else",
+        "a watcher that received wrong content",
         watcher_torn,
         "the first that differs",
     ),
@@ -145,16 +145,16 @@ const PLANTED: &[(&str, Plant, &str)] = &[
     ),
 ];
 
-/// The first record of the trail for which an entry of the journal says this.
-fn find(story: &Story, wanted: impl Fn(&End) -> bool, outcome: Outcome) -> Option<usize> {
-    let numbers: std::collections::BTreeSet<u64> = story
+/// Returns the index of the first audit record with this outcome whose journal entry matches `wanted`.
+fn find(recording: &Recording, wanted: impl Fn(&End) -> bool, outcome: Outcome) -> Option<usize> {
+    let numbers: std::collections::BTreeSet<u64> = recording
         .evidence
         .journal
         .iter()
         .filter(|entry| wanted(&entry.end) && entry.mark.as_ref().is_none_or(|mark| mark.starts_with("label/")))
         .map(|entry| entry.number)
         .collect();
-    story.trail.iter().position(|record| {
+    recording.trail.iter().position(|record| {
         record.outcome() == outcome && journal::number(&record.ticket).is_some_and(|number| numbers.contains(&number))
     })
 }
@@ -163,8 +163,8 @@ fn done(end: &End) -> bool {
     matches!(end, End::Done { .. })
 }
 
-fn labelled(story: &Story) -> Option<usize> {
-    story.trail.iter().position(|record| {
+fn labelled(recording: &Recording) -> Option<usize> {
+    recording.trail.iter().position(|record| {
         let label = record
             .changes
             .iter()
@@ -179,52 +179,52 @@ fn labelled(story: &Story) -> Option<usize> {
     })
 }
 
-fn lost(story: &mut Story) -> Option<()> {
-    let at = find(story, done, Outcome::Applied)?;
-    story.trail.remove(at);
+fn lost(recording: &mut Recording) -> Option<()> {
+    let at = find(recording, done, Outcome::Applied)?;
+    recording.trail.remove(at);
     Some(())
 }
 
-fn doubled(story: &mut Story) -> Option<()> {
-    let at = labelled(story)?;
-    let twin = story.trail[at].clone();
-    story.trail.push(twin);
+fn doubled(recording: &mut Recording) -> Option<()> {
+    let at = labelled(recording)?;
+    let twin = recording.trail[at].clone();
+    recording.trail.push(twin);
     Some(())
 }
 
-fn doubled_unsigned(story: &mut Story) -> Option<()> {
-    let at = labelled(story)?;
-    let mut twin = story.trail[at].clone();
+fn doubled_unsigned(recording: &mut Recording) -> Option<()> {
+    let at = labelled(recording)?;
+    let mut twin = recording.trail[at].clone();
     twin.ticket.clear();
-    story.trail.push(twin);
+    recording.trail.push(twin);
     Some(())
 }
 
-fn rejected_applied(story: &mut Story) -> Option<()> {
-    let at = find(story, |end| matches!(end, End::Rejected { .. }), Outcome::Rejected)?;
-    story.trail[at].set_outcome(Outcome::Applied);
+fn rejected_applied(recording: &mut Recording) -> Option<()> {
+    let at = find(recording, |end| matches!(end, End::Rejected { .. }), Outcome::Rejected)?;
+    recording.trail[at].set_outcome(Outcome::Applied);
     Some(())
 }
 
-fn rejection_lost(story: &mut Story) -> Option<()> {
-    let at = find(story, |end| matches!(end, End::Rejected { .. }), Outcome::Rejected)?;
-    story.trail.remove(at);
+fn rejection_lost(recording: &mut Recording) -> Option<()> {
+    let at = find(recording, |end| matches!(end, End::Rejected { .. }), Outcome::Rejected)?;
+    recording.trail.remove(at);
     Some(())
 }
 
-fn retry_lost(story: &mut Story) -> Option<()> {
+fn retry_lost(recording: &mut Recording) -> Option<()> {
     let at = find(
-        story,
+        recording,
         |end| matches!(end, End::Done { replayed: true, .. }),
         Outcome::Replayed,
     )?;
-    story.trail.remove(at);
+    recording.trail.remove(at);
     Some(())
 }
 
-fn lost_update(story: &mut Story) -> Option<()> {
-    let at = labelled(story)?;
-    for change in &mut story.trail[at].changes {
+fn lost_update(recording: &mut Recording) -> Option<()> {
+    let at = labelled(recording)?;
+    for change in &mut recording.trail[at].changes {
         if let Some(Record::Peer(peer)) = change.after.as_mut().and_then(|after| after.record.as_mut()) {
             peer.labels.insert("count".to_owned(), "0".to_owned());
         }
@@ -232,23 +232,23 @@ fn lost_update(story: &mut Story) -> Option<()> {
     Some(())
 }
 
-fn wrong_answer(story: &mut Story) -> Option<()> {
-    let ends = story.evidence.journal.iter_mut().map(|entry| &mut entry.end);
+fn wrong_answer(recording: &mut Recording) -> Option<()> {
+    let ends = recording.evidence.journal.iter_mut().map(|entry| &mut entry.end);
     let end = ends.into_iter().find(|end| done(end))?;
     let End::Done { record, .. } = end else { return None };
     record.2 ^= 1;
     Some(())
 }
 
-fn wrong_actor(story: &mut Story) -> Option<()> {
-    let at = find(story, done, Outcome::Applied)?;
-    story.trail[at].actor = "somebody".to_owned();
+fn wrong_actor(recording: &mut Recording) -> Option<()> {
+    let at = find(recording, done, Outcome::Applied)?;
+    recording.trail[at].actor = "another".to_owned();
     Some(())
 }
 
-/// The record that carried a request out.
-fn approved(story: &Story) -> Option<usize> {
-    story.trail.iter().position(|record| {
+/// Returns the index of the first record that applied an approved request.
+fn approved(recording: &Recording) -> Option<usize> {
+    recording.trail.iter().position(|record| {
         record.changes.iter().any(|change| {
             let after = change.after.as_ref().and_then(|after| after.record.as_ref());
             matches!(after, Some(Record::Approval(one)) if one.status() == approval::Status::Approved)
@@ -256,33 +256,33 @@ fn approved(story: &Story) -> Option<usize> {
     })
 }
 
-fn approved_twice(story: &mut Story) -> Option<()> {
-    let at = approved(story)?;
-    let twin = story.trail[at].clone();
-    story.trail.push(twin);
+fn approved_twice(recording: &mut Recording) -> Option<()> {
+    let at = approved(recording)?;
+    let twin = recording.trail[at].clone();
+    recording.trail.push(twin);
     Some(())
 }
 
-fn unapproved(story: &mut Story) -> Option<()> {
-    let at = approved(story)?;
-    let changes = &mut story.trail[at].changes;
+fn unapproved(recording: &mut Recording) -> Option<()> {
+    let at = approved(recording)?;
+    let changes = &mut recording.trail[at].changes;
     let before = changes.len();
     changes.retain(|change| change.kind != "approval");
     (changes.len() < before).then_some(())
 }
 
-/// The parts of mass drains as the trail has them.
-fn parts(story: &mut Story) -> impl Iterator<Item = &mut Operation> {
-    let changes = story.trail.iter_mut().flat_map(|record| &mut record.changes);
+/// Returns the operations in the trail's changes.
+fn parts(recording: &mut Recording) -> impl Iterator<Item = &mut Operation> {
+    let changes = recording.trail.iter_mut().flat_map(|record| &mut record.changes);
     changes.filter_map(|change| match change.after.as_mut()?.record.as_mut()? {
         Record::Operation(operation) => Some(operation),
         _ => None,
     })
 }
 
-fn beyond_bound(story: &mut Story) -> Option<()> {
+fn beyond_bound(recording: &mut Recording) -> Option<()> {
     let mut found = None;
-    for operation in parts(story) {
+    for operation in parts(recording) {
         if operation.kind() == operation::Kind::DrainPeers && operation.at_once > 1 {
             operation.at_once = 1;
             found = Some(());
@@ -291,9 +291,9 @@ fn beyond_bound(story: &mut Story) -> Option<()> {
     found
 }
 
-fn endless(story: &mut Story) -> Option<()> {
+fn endless(recording: &mut Recording) -> Option<()> {
     let mut found = None;
-    for operation in parts(story) {
+    for operation in parts(recording) {
         if operation.kind() == operation::Kind::DrainPeers && operation.state() == operation::State::Succeeded {
             operation.set_state(operation::State::Running);
             found = Some(());
@@ -302,31 +302,31 @@ fn endless(story: &mut Story) -> Option<()> {
     found
 }
 
-/// A record of refusals, in a story in which no refusal was lost with a killed node.
-fn refusals(story: &mut Story) -> impl Iterator<Item = &mut AuditRecord> {
-    story.evidence.killed = false;
-    let noted = book(&story.trail).refusals;
-    story.evidence.journal.retain(|entry| {
+/// Returns the refusal records, after adjusting the recording as if no refusal had been lost with a killed node.
+fn refusals(recording: &mut Recording) -> impl Iterator<Item = &mut AuditRecord> {
+    recording.evidence.killed = false;
+    let noted = book(&recording.trail).refusals;
+    recording.evidence.journal.retain(|entry| {
         let line = format!("{} {} {}", entry.actor, entry.action, entry.target);
         entry.end != End::Refused || noted.contains_key(&line)
     });
-    let records = story.trail.iter_mut();
+    let records = recording.trail.iter_mut();
     records.filter(|record| record.action == "audit.refusals" && record.detail.contains("scope_missing"))
 }
 
-fn refusal_lost(story: &mut Story) -> Option<()> {
-    refusals(story).next()?.detail.clear();
+fn refusal_lost(recording: &mut Recording) -> Option<()> {
+    refusals(recording).next()?.detail.clear();
     Some(())
 }
 
-fn refusal_doubled(story: &mut Story) -> Option<()> {
-    let noted = book(&story.trail).refusals;
-    // A retry is refused as well: three are more than are ever made.
+fn refusal_doubled(recording: &mut Recording) -> Option<()> {
+    let noted = book(&recording.trail).refusals;
+    // A retry is refused too, so up to two records are legitimate, but never three.
     let below_three = |line: &str| {
         let times = *noted.get(line.trim_end_matches(": scope_missing"))?;
         (times < 3).then(|| (line.to_owned(), times))
     };
-    let (record, (line, times)) = refusals(story).find_map(|record| {
+    let (record, (line, times)) = refusals(recording).find_map(|record| {
         let found = record.detail.split("; ").find_map(below_three)?;
         Some((record, found))
     })?;
@@ -337,38 +337,38 @@ fn refusal_doubled(story: &mut Story) -> Option<()> {
     Some(())
 }
 
-fn told(story: &mut Story) -> Option<&mut Vec<(u64, u64)>> {
-    let watched = story
+fn received(recording: &mut Recording) -> Option<&mut Vec<(u64, u64)>> {
+    let watched = recording
         .evidence
         .watched
         .iter_mut()
-        .find(|watched| watched.told.len() > 10)?;
-    Some(&mut watched.told)
+        .find(|watched| watched.received.len() > 10)?;
+    Some(&mut watched.received)
 }
 
-fn watcher_missed(story: &mut Story) -> Option<()> {
-    told(story)?.remove(5);
+fn watcher_missed(recording: &mut Recording) -> Option<()> {
+    received(recording)?.remove(5);
     Some(())
 }
 
-fn watcher_doubled(story: &mut Story) -> Option<()> {
-    let told = told(story)?;
-    told.insert(5, told[5]);
+fn watcher_doubled(recording: &mut Recording) -> Option<()> {
+    let received = received(recording)?;
+    received.insert(5, received[5]);
     Some(())
 }
 
-fn watcher_swapped(story: &mut Story) -> Option<()> {
-    told(story)?.swap(5, 6);
+fn watcher_swapped(recording: &mut Recording) -> Option<()> {
+    received(recording)?.swap(5, 6);
     Some(())
 }
 
-fn watcher_torn(story: &mut Story) -> Option<()> {
-    told(story)?[5].1 ^= 1;
+fn watcher_torn(recording: &mut Recording) -> Option<()> {
+    received(recording)?[5].1 ^= 1;
     Some(())
 }
 
-fn left_behind(story: &mut Story) -> Option<()> {
-    let list = story.evidence.left.iter_mut().find(|list| list.kind == "peer")?;
+fn left_behind(recording: &mut Recording) -> Option<()> {
+    let list = recording.evidence.left.iter_mut().find(|list| list.kind == "peer")?;
     list.records.values_mut().next()?.0 += 1;
     Some(())
 }

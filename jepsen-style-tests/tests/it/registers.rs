@@ -1,4 +1,4 @@
-//! Registers under kills of the leader and of everybody, and the judge judged.
+//! Registers under kills of the leader and of all nodes, and tests of the checker itself.
 
 use std::{
     path::Path,
@@ -11,7 +11,7 @@ use meshkit_jepsen_style_tests::{
     run::{Plan, judge, run},
 };
 
-/// Measurements and faults of one test must not disturb another's.
+/// Serializes the tests, so that one test's faults and load cannot disturb another's measurements.
 pub fn alone() -> MutexGuard<'static, ()> {
     static ALONE: Mutex<()> = Mutex::new(());
     ALONE.lock().unwrap_or_else(PoisonError::into_inner)
@@ -31,10 +31,10 @@ fn registers_stay_linearizable_while_leaders_are_killed() {
         environment: Vec::new(),
     };
     let verdict = run(&plan).unwrap();
-    assert!(verdict.is_good(), "\n{}", verdict.told());
-    println!("{}", verdict.told());
+    assert!(verdict.is_good(), "\n{}", verdict.summary());
+    println!("{}", verdict.summary());
 
-    // A judge that accepts everything would have said the same: falsify what was recorded.
+    // A checker that accepts everything would pass too, so check that it rejects falsified histories.
     let history = History::read(&verdict.history).unwrap();
     assert_eq!(judge(&history), Vec::<String>::new());
     for (what, falsified) in [
@@ -49,7 +49,7 @@ fn registers_stay_linearizable_while_leaders_are_killed() {
     }
 }
 
-/// The last read of a register that had been written before: answered as if nobody had.
+/// Makes the last read of a previously written register return the initial value.
 fn stale_read(mut history: History) -> Option<History> {
     let operations = history.operations();
     let read = operations.iter().rev().find(|read| {
@@ -73,7 +73,7 @@ fn stale_read(mut history: History) -> Option<History> {
     Some(history)
 }
 
-/// A write whose value somebody read: it and its end disappear.
+/// Removes a write whose value a client read.
 fn lost_write(mut history: History) -> Option<History> {
     let operations = history.operations();
     let seen = seen_write(&history)?;
@@ -84,7 +84,7 @@ fn lost_write(mut history: History) -> Option<History> {
     Some(history)
 }
 
-/// A write whose value somebody read: it is said to have failed.
+/// Marks a write as failed although a client read its value.
 fn failed_write(mut history: History) -> Option<History> {
     let seen = seen_write(&history)?;
     let operations = history.operations();
