@@ -32,7 +32,7 @@ impl Baseline {
             path: path.to_owned(),
             error,
         })?;
-        let refused = |reason: &str| Error::Worthless(format!("cannot check against {}: {reason}", path.display()));
+        let refused = |reason: &str| Error::Invalid(format!("cannot check against {}: {reason}", path.display()));
         let baseline = Self::parse(&text).ok_or_else(|| refused("the file is malformed; write it with --record"))?;
         if baseline.profile != profile {
             return Err(refused(&format!(
@@ -50,7 +50,7 @@ impl Baseline {
     pub fn write(&self, path: &Path) -> Result<()> {
         if self.ratios.is_empty() {
             let reason = "cannot record ratios: no figure was measured on both sides";
-            return Err(Error::Worthless(reason.to_owned()));
+            return Err(Error::Invalid(reason.to_owned()));
         }
         std::fs::write(path, self.to_json()).map_err(|error| Error::File {
             path: path.to_owned(),

@@ -1,4 +1,4 @@
-//! Both sides in turns.
+//! Measures the mesh and etcd alternately.
 
 mod cli;
 mod failover;
@@ -17,37 +17,37 @@ use crate::{
     usage,
 };
 
-/// A measurement is made again so often where calls failed, as they do when a leader changes.
+/// Maximum number of repeats of a measurement in which calls failed, for example after a leader change.
 const REPEATS_MAX: u32 = 2;
 
-/// Which sides run.
+/// The systems to measure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
 pub enum Sides {
-    /// Both, in turns.
+    /// Both, alternately.
     #[default]
     Both,
-    /// etcd alone.
+    /// Only etcd.
     Etcd,
-    /// The mesh alone: for profiling it.
+    /// Only the mesh, for profiling it.
     Mesh,
 }
 
-/// What to measure.
+/// The parameters of a comparison.
 #[derive(Debug, Clone)]
 pub struct Plan {
     /// Loads, in order.
     pub kinds: Vec<Kind>,
     /// Numbers of clients, in order.
     pub clients: Vec<usize>,
-    /// Keys, and peers.
+    /// Number of etcd keys, and of peers.
     pub keys: usize,
-    /// Times that each side is measured at each load.
+    /// Number of measurements of each side at each load.
     pub rounds: u32,
-    /// How long each measurement runs before it counts.
+    /// Warm-up time before each measurement.
     pub warmup: Duration,
-    /// How long it counts.
+    /// Duration of each measurement.
     pub window: Duration,
-    /// Who runs.
+    /// The systems to measure.
     pub sides: Sides,
     /// Leader kills on each side. 0 leaves the failover out.
     pub kills: u32,
@@ -61,16 +61,16 @@ struct Running {
     etcd: Option<etcd::Cluster>,
 }
 
-/// Runs it all; `progress` hears a line after each measurement.
+/// Runs the comparison. Calls `progress` with a line after each measurement.
 ///
 /// # Errors
-/// Where a side cannot be started, or calls fail time and again.
+/// A side cannot be started, or calls keep failing.
 pub fn run(plan: &Plan, mut progress: impl FnMut(String)) -> Result<Report> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()
         .map_err(Error::Runtime)?;
-    // The mesh's directory is etcd's too, so that both are on one disk.
+    // etcd uses the mesh's scratch directory, so that both are on one disk.
     let mesh = Mesh::start()?;
     let scratch = mesh.processes().scratch().to_owned();
     let syncs_per_second = usage::syncs_per_second(&scratch)?;
@@ -155,7 +155,7 @@ fn row(
         mesh: Vec::new(),
     };
     for round in 0..plan.rounds {
-        // Who goes first changes: what the one leaves behind (dirty pages, compaction) is the other's burden.
+        // Alternate the order, because one side's dirty pages and compaction slow down the next.
         let mut sides = [Sides::Etcd, Sides::Mesh];
         if round % 2 == 1 {
             sides.reverse();
@@ -189,13 +189,13 @@ fn row(
     Ok(row)
 }
 
-/// One measurement, made again where calls failed.
+/// Takes one measurement, and repeats it if calls failed.
 async fn sample(running: &Running, side: Sides, load: load::Plan) -> Result<Sample> {
     let mut last = None;
     for _ in 0..=REPEATS_MAX {
         let sample = match (side, &running.etcd) {
             (Sides::Etcd, Some(etcd)) => load::measure(&Etcd, &etcd.leader().await?, &etcd.pids(), load).await?,
-            (Sides::Etcd, None) => return Err(Error::Worthless("etcd was not started".to_owned())),
+            (Sides::Etcd, None) => return Err(Error::Invalid("etcd was not started".to_owned())),
             (Sides::Mesh | Sides::Both, _) => {
                 let leader: (Arc<TlsConnect>, Endpoint) = running.mesh.leader().await?;
                 load::measure(&running.patches, &leader, &running.mesh.pids(), load).await?
@@ -206,7 +206,7 @@ async fn sample(running: &Running, side: Sides, load: load::Plan) -> Result<Samp
         }
         last = Some(sample);
     }
-    last.ok_or_else(|| Error::Worthless("nothing was measured".to_owned()))
+    last.ok_or_else(|| Error::Invalid("nothing was measured".to_owned()))
 }
 
 /// Writes until every key has a value, so that reads find one.

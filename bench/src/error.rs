@@ -1,58 +1,58 @@
-//! Why a measurement could not be done.
+//! Errors that prevent a measurement.
 
 use std::path::PathBuf;
 
-/// What went wrong.
+/// An error that prevents a measurement.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// Programs could not be started or found.
     #[error(transparent)]
     Harness(#[from] node_harness::Error),
-    /// A call of the SDK.
+    /// An SDK call failed.
     #[error("{doing}: {error}")]
     Call {
-        /// What was being done.
+        /// The activity that failed.
         doing: String,
-        /// The mesh's answer, or why there was none.
+        /// The client's error.
         error: api_client::Error,
     },
-    /// A gRPC call without the SDK.
+    /// A plain gRPC call failed.
     #[error("{doing}: {error}")]
     Grpc {
-        /// What was being done.
+        /// The activity that failed.
         doing: String,
-        /// The answer.
+        /// The gRPC status.
         error: Box<tonic::Status>,
     },
-    /// No connection.
+    /// A connection could not be opened.
     #[error("{endpoint}: {why}")]
     Connect {
-        /// Where to.
+        /// The endpoint.
         endpoint: String,
-        /// Why not.
+        /// The cause.
         why: String,
     },
-    /// A file.
+    /// A file cannot be read or written.
     #[error("{}: {error}", path.display())]
     File {
-        /// Which.
+        /// The file's path.
         path: PathBuf,
-        /// What the operating system said.
+        /// The I/O error.
         error: std::io::Error,
     },
-    /// What was waited for did not come.
-    #[error("waited {seconds} s in vain for {what}")]
+    /// A wait timed out.
+    #[error("timed out after {seconds} s waiting for {what}")]
     Late {
-        /// What.
+        /// The awaited condition.
         what: String,
-        /// How long.
+        /// The timeout.
         seconds: u64,
     },
-    /// A measurement that says nothing.
+    /// The measurement is invalid or cannot be made.
     #[error("{0}")]
-    Worthless(String),
-    /// The operating system gives no runtime.
-    #[error("the runtime cannot be started: {0}")]
+    Invalid(String),
+    /// The async runtime cannot be started.
+    #[error("cannot start the runtime: {0}")]
     Runtime(std::io::Error),
 }
 

@@ -1,4 +1,4 @@
-//! Three etcd members on this machine, TLS on client and peer ports, everything else as etcd comes.
+//! Runs three etcd members on this machine, with TLS on client and peer ports and otherwise default settings.
 
 use std::{
     fs::File,
@@ -20,13 +20,13 @@ pub mod messages;
 
 use messages::{PutRequest, PutResponse, RangeRequest, RangeResponse, StatusRequest, StatusResponse};
 
-/// What to do where etcd is not installed.
+/// The error if etcd is not installed.
 const INSTALL: &str =
-    "etcd is not there: `apt-get install etcd-server` (Debian 12 brings 3.4), or name the program in ETCD";
+    "cannot find etcd: run `apt-get install etcd-server` (Debian 12 has 3.4), or set ETCD to its path";
 
 const MEMBERS: usize = 3;
 
-/// How long the members may take to have a leader.
+/// Timeout for the members to elect a leader.
 const READY_WITHIN: Duration = Duration::from_secs(30);
 
 /// The running members. Dropping it kills them.
@@ -67,11 +67,11 @@ struct Files {
 }
 
 impl Cluster {
-    /// Starts three members with their data below `directory`, which should be on the disk that the mesh uses.
-    /// Certificates are made by `meshkit-node certs`, so that both sides have keys of one kind.
+    /// Starts three members with their data under `directory`, which should be on the mesh's disk. `meshkit-node certs`
+    /// creates the certificates, so that both sides use the same key type.
     ///
     /// # Errors
-    /// Where etcd is not installed, or the members do not agree on a leader within 30 s.
+    /// etcd is not installed, or the members do not elect a leader within 30 s.
     pub async fn start(programs: &Programs, directory: &Path) -> Result<Self> {
         let program = find()?;
         let files = certificates(programs, directory)?;
@@ -114,7 +114,7 @@ impl Cluster {
     async fn wait_for_leader(&self) -> Result<(Endpoint, String)> {
         let start = Instant::now();
         loop {
-            if let Some(leader) = self.ask().await {
+            if let Some(leader) = self.find_leader_once().await {
                 return Ok(leader);
             }
             if start.elapsed() > READY_WITHIN {
@@ -155,7 +155,7 @@ impl Cluster {
 
     fn member_at(&self, endpoint: &Endpoint) -> Result<usize> {
         let member = self.endpoints.iter().position(|other| other == endpoint);
-        member.ok_or_else(|| Error::Worthless(format!("cannot find an etcd member at {endpoint}")))
+        member.ok_or_else(|| Error::Invalid(format!("cannot find an etcd member at {endpoint}")))
     }
 
     /// The program's version.
@@ -168,7 +168,7 @@ impl Cluster {
         self.members.iter().flatten().map(Running::pid).collect()
     }
 
-    /// The endpoint of the member that leads, and what is needed to connect.
+    /// Returns the TLS settings and the leader's endpoint.
     ///
     /// # Errors
     /// No member leads within 30 s.
@@ -177,15 +177,15 @@ impl Cluster {
         Ok((Arc::clone(&self.tls), endpoint))
     }
 
-    /// The endpoint and process id of a member that does not lead.
+    /// Returns the endpoint and process id of a follower.
     pub async fn follower(&self) -> Option<(Endpoint, u32)> {
-        let (leader, _) = self.ask().await?;
+        let (leader, _) = self.find_leader_once().await?;
         let at = self.endpoints.iter().position(|endpoint| *endpoint != leader)?;
         Some((self.endpoints.get(at)?.clone(), self.members.get(at)?.as_ref()?.pid()))
     }
 
-    /// The leader's endpoint and version, where all members answer and one says that it leads.
-    async fn ask(&self) -> Option<(Endpoint, String)> {
+    /// Returns the leader's endpoint and version, if all members respond and one is the leader.
+    async fn find_leader_once(&self) -> Option<(Endpoint, String)> {
         let mut leader = None;
         for endpoint in &self.endpoints {
             let link = Link::open(&self.tls, endpoint).await.ok()?;
@@ -202,7 +202,7 @@ impl Cluster {
     }
 }
 
-/// The load, as etcd takes it.
+/// The load's operations on etcd.
 #[derive(Debug, Clone, Copy)]
 pub struct Etcd;
 
@@ -244,7 +244,7 @@ fn find() -> Result<PathBuf> {
         .status();
     match works {
         Ok(status) if status.success() => Ok(program),
-        Ok(_) | Err(_) => Err(Error::Worthless(INSTALL.to_owned())),
+        Ok(_) | Err(_) => Err(Error::Invalid(INSTALL.to_owned())),
     }
 }
 
@@ -289,12 +289,12 @@ fn member_process(program: &Path, files: &Files, member: usize, ports: (u16, u16
         format!("https://127.0.0.1:{}", ports.1),
     );
     let log = file(format!("m{member}.log"));
-    let told = File::create(&log).map_err(|error| Error::File {
+    let stdout = File::create(&log).map_err(|error| Error::File {
         path: log.clone(),
         error,
     })?;
-    let told_too = told.try_clone().map_err(|error| Error::File { path: log, error })?;
-    let mut command = dying_with_us(program);
+    let stderr = stdout.try_clone().map_err(|error| Error::File { path: log, error })?;
+    let mut command = die_with_parent(program);
     command
         .args(["--name", &format!("m{member}"), "--data-dir"])
         .arg(file(format!("m{member}.data")))
@@ -327,17 +327,18 @@ fn member_process(program: &Path, files: &Files, member: usize, ports: (u16, u16
         ])
         .env_clear()
         .stdin(Stdio::null())
-        .stdout(told)
-        .stderr(told_too);
-    // Its tools are found by path, as `find` did.
+        .stdout(stdout)
+        .stderr(stderr);
+    // Keep `PATH`, so that the program is found as in `find`.
     if let Some(path) = std::env::var_os("PATH") {
         command.env("PATH", path);
     }
     Ok(Running::start(command)?)
 }
 
-/// etcd itself does not notice that whoever started it is gone; util-linux's setpriv makes the kernel see to it.
-fn dying_with_us(program: &Path) -> Command {
+/// Returns a command that the kernel kills when this process exits. etcd cannot request that itself, so this uses
+/// util-linux's `setpriv` if it is installed.
+fn die_with_parent(program: &Path) -> Command {
     let setpriv = Command::new("setpriv")
         .arg("--version")
         .stdout(Stdio::null())
@@ -357,7 +358,7 @@ fn free_ports() -> Result<Vec<u16>> {
         path: PathBuf::from("127.0.0.1:0"),
         error,
     };
-    // Held until all are known, so that they differ.
+    // Keep all ports bound until the last is chosen, so that they differ.
     let held = (0..MEMBERS)
         .map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))
         .collect::<std::io::Result<Vec<_>>>()

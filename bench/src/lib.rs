@@ -1,10 +1,11 @@
-//! The mesh beside etcd: the same load, the same disk, the same run.
+//! Benchmarks of the mesh against etcd, with the same load on the same disk in the same run.
 //!
-//! [`compare`] starts three etcd members and a mesh of three nodes, TLS on both sides, and lets them take turns under
-//! the same closed-loop load from the same HTTP/2 client. Machines differ and are shared; ratios of neighbours in
-//! time say more than figures, so the tables show both, and the ratio is what is compared from run to run.
+//! [`compare`] starts three etcd members and a mesh of three nodes, both with TLS. It measures them alternately, under
+//! the same closed-loop load from the same HTTP/2 client. Machines differ and are shared, so ratios of adjacent
+//! measurements are more reliable than absolute figures. The tables show both, and only ratios are compared between
+//! runs.
 //!
-//! Not here: what is claimed (`docs/performance.md`), and tests of correctness (`jepsen-style-tests/`, `chaos/`).
+//! The published results are in `docs/performance.md`. Correctness tests are in `jepsen-style-tests/` and `chaos/`.
 
 pub mod baseline;
 pub mod compare;

@@ -1,4 +1,5 @@
-//! The one HTTP/2 client that both sides are measured with: TLS, no pool, no retries, nothing that only one side has.
+//! The HTTP/2 client that measures both sides. It uses TLS, and has no pool, no retries and nothing specific to one
+//! side.
 
 use std::{
     sync::Arc,
@@ -16,10 +17,10 @@ use tonic::{Request, Status, body::Body, client::Grpc};
 
 use crate::{Error, Result};
 
-/// How long opening a connection may take.
+/// Timeout for opening a connection.
 const OPEN_WITHIN: Duration = Duration::from_secs(5);
 
-/// How long one call may take; longer is counted as an error.
+/// Timeout for one call. A timeout counts as an error.
 const CALL_WITHIN: Duration = Duration::from_secs(10);
 
 /// One HTTP/2 connection; clones share it.
@@ -33,7 +34,7 @@ impl Link {
     /// Opens a connection to `endpoint`, whose certificate `tls` trusts.
     ///
     /// # Errors
-    /// Where it cannot be opened within 5 s.
+    /// The connection cannot be opened within 5 s.
     pub async fn open(tls: &Arc<TlsConnect>, endpoint: &Endpoint) -> Result<Self> {
         let failed = |why: String| Error::Connect {
             endpoint: endpoint.to_string(),
@@ -48,7 +49,7 @@ impl Link {
                 .handshake(TokioIo::new(stream))
                 .await
                 .map_err(|error| failed(error.to_string()))?;
-            // Ends with the last clone, or with the connection.
+            // The task ends when the last clone is dropped or the connection closes.
             tokio::spawn(driver);
             let origin = http::Uri::builder()
                 .scheme("https")
@@ -60,10 +61,10 @@ impl Link {
         };
         tokio::time::timeout(OPEN_WITHIN, opening)
             .await
-            .unwrap_or_else(|_| Err(failed("no answer".to_owned())))
+            .unwrap_or_else(|_| Err(failed("timed out".to_owned())))
     }
 
-    /// One unary call.
+    /// Makes a unary call.
     ///
     /// # Errors
     /// The server's status; `deadline_exceeded` after 10 s.
@@ -82,14 +83,14 @@ impl Link {
         };
         match tokio::time::timeout(CALL_WITHIN, calling).await {
             Ok(answer) => answer.map(tonic::Response::into_inner),
-            Err(_) => Err(Status::deadline_exceeded("no answer within 10 s")),
+            Err(_) => Err(Status::deadline_exceeded("no response within 10 s")),
         }
     }
 }
 
-/// Streams of the measured calls.
+/// Streaming calls.
 impl Link {
-    /// One call that answers with a stream.
+    /// Makes a server-streaming call.
     ///
     /// # Errors
     /// The server's status.
@@ -113,11 +114,11 @@ impl Link {
         answer.map(tonic::Response::into_inner)
     }
 
-    /// One call with a stream in each direction.
+    /// Makes a bidirectional streaming call.
     ///
     /// # Errors
     /// The server's status.
-    pub async fn both_ways<Q, A>(
+    pub async fn bidirectional<Q, A>(
         &self,
         path: &'static str,
         requests: Request<impl futures::Stream<Item = Q> + Send + 'static>,
@@ -135,10 +136,10 @@ impl Link {
         answer.map(tonic::Response::into_inner)
     }
 
-    /// The answer to a GET, its body still to be read.
+    /// Sends a GET, and returns the response with its body unread.
     ///
     /// # Errors
-    /// Another status than 200.
+    /// The request fails, or the status is not 200.
     pub async fn get(
         &self,
         path: &str,

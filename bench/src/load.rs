@@ -1,4 +1,4 @@
-//! The load: so many clients, each of which begins its next operation when the last is answered.
+//! Closed-loop load: each client starts its next operation when the previous one completes.
 
 use std::{
     sync::{
@@ -17,10 +17,10 @@ use crate::{Error, Result, link::Link, usage::Usage};
 /// Clients that share one connection.
 const CLIENTS_PER_CONNECTION: usize = 16;
 
-/// The size of a value, in bytes; the most that a label takes.
+/// The size of a value in bytes, which is the maximum for a label.
 const VALUE_BYTES: usize = 256;
 
-/// What is measured.
+/// The operation to measure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// Writes of 256 bytes.
@@ -29,9 +29,9 @@ pub enum Kind {
     Get,
 }
 
-/// A side, as the load sees it.
+/// A system under load.
 pub trait Target: Clone + Send + Sync + 'static {
-    /// Writes.
+    /// Writes a value.
     fn put(
         &self,
         link: &Link,
@@ -39,41 +39,41 @@ pub trait Target: Clone + Send + Sync + 'static {
         value: String,
     ) -> impl Future<Output = std::result::Result<(), Status>> + Send;
 
-    /// Reads, linearizably, what was written; nothing there is an error.
+    /// Reads a value linearizably. A missing value is an error.
     fn get(&self, link: &Link, key: usize) -> impl Future<Output = std::result::Result<(), Status>> + Send;
 }
 
-/// One measurement to make.
+/// The parameters of one measurement.
 #[derive(Debug, Clone, Copy)]
 pub struct Plan {
-    /// What is done.
+    /// The operation.
     pub kind: Kind,
-    /// By how many clients.
+    /// Number of clients.
     pub clients: usize,
-    /// On how many keys.
+    /// Number of keys.
     pub keys: usize,
-    /// How long before it counts.
+    /// The warm-up time.
     pub warmup: Duration,
-    /// How long it counts.
+    /// The duration of the measurement.
     pub window: Duration,
 }
 
-/// What came of it.
+/// The result of one measurement.
 #[derive(Debug, Clone)]
 pub struct Sample {
-    /// Operations answered within the window, per second.
+    /// Operations completed within the window, per second.
     pub per_second: f64,
-    /// Half of them were answered within, microseconds.
+    /// Median latency, in microseconds.
     pub p50_us: u64,
-    /// 99 of 100 were answered within, microseconds.
+    /// 99th percentile of latency, in microseconds.
     pub p99_us: u64,
     /// CPU time of all three servers per operation, microseconds.
     pub cpu_us: f64,
     /// Memory of all three servers at the end, bytes.
     pub rss_bytes: u64,
-    /// Calls that failed, warm-up included, and what the last said.
+    /// Number of failed calls, including the warm-up.
     pub errors: u64,
-    /// What the last failed call said.
+    /// The error of the last failed call.
     pub last_error: Option<String>,
 }
 
@@ -82,13 +82,13 @@ struct Shared {
     until: Instant,
     stop: AtomicBool,
     errors: AtomicU64,
-    last_error: parking::Last,
+    last_error: last_error_cell::LastError,
 }
 
-/// Loads the server at `leader` once, and measures. `pids` are all servers of that side.
+/// Takes one measurement against the server at `leader`. `pids` are all servers of that side.
 ///
 /// # Errors
-/// Where no connection can be opened, or nothing was answered in the window.
+/// A connection cannot be opened, or no call completes in the window.
 pub async fn measure<T: Target>(
     target: &T,
     leader: &(Arc<TlsConnect>, Endpoint),
@@ -105,7 +105,7 @@ pub async fn measure<T: Target>(
         until: from + plan.window,
         stop: AtomicBool::new(false),
         errors: AtomicU64::new(0),
-        last_error: parking::Last::default(),
+        last_error: last_error_cell::LastError::default(),
     });
     let mut clients = tokio::task::JoinSet::new();
     for (number, link) in (0..plan.clients).zip(links.iter().cycle()) {
@@ -127,9 +127,9 @@ pub async fn measure<T: Target>(
     let errors = shared.errors.load(Ordering::Relaxed);
     let last_error = shared.last_error.take();
     let Some(done) = u32::try_from(latencies_us.len()).ok().filter(|done| *done > 0) else {
-        let said = last_error.unwrap_or_else(|| "none failed either".to_owned());
-        return Err(Error::Worthless(format!(
-            "no call was answered in the window; {errors} errors, last: {said}"
+        let last_error = last_error.unwrap_or_else(|| "none".to_owned());
+        return Err(Error::Invalid(format!(
+            "no call completed in the window; {errors} errors, last: {last_error}"
         )));
     };
     let at = |permille: usize| {
@@ -149,7 +149,7 @@ pub async fn measure<T: Target>(
     })
 }
 
-/// One client. Answers the latencies of what was answered within the window.
+/// Runs one client. Returns the latencies of the calls that completed within the window.
 async fn client<T: Target>(target: T, link: Link, shared: Arc<Shared>, plan: Plan, number: u64) -> Vec<u32> {
     let mut rng = StdRng::seed_from_u64(number);
     let mut latencies_us = Vec::new();
@@ -158,7 +158,7 @@ async fn client<T: Target>(target: T, link: Link, shared: Arc<Shared>, plan: Pla
         let key = rng.random_range(0..plan.keys);
         let began = Instant::now();
         let answered = match plan.kind {
-            // Every value is another one: a write that changes nothing would be cheaper.
+            // Use a new value each time, because a write that changes nothing would be cheaper.
             Kind::Put => {
                 target
                     .put(&link, key, format!("{:016x}{filler}", rng.random::<u64>()))
@@ -185,7 +185,7 @@ async fn client<T: Target>(target: T, link: Link, shared: Arc<Shared>, plan: Pla
     latencies_us
 }
 
-/// Clients that write until they are told to stop.
+/// Clients that write until they are stopped.
 pub struct Background {
     answered: Arc<AtomicU64>,
     errors: Arc<AtomicU64>,
@@ -194,10 +194,10 @@ pub struct Background {
 }
 
 impl Background {
-    /// Starts so many at the server `leader`, on keys picked at random.
+    /// Starts `clients` writers against the server `leader`, on random keys.
     ///
     /// # Errors
-    /// Where no connection can be opened.
+    /// A connection cannot be opened.
     pub async fn start<T: Target>(
         target: &T,
         leader: &(Arc<TlsConnect>, Endpoint),
@@ -235,12 +235,12 @@ impl Background {
         Ok(background)
     }
 
-    /// Writes that were answered so far.
+    /// Returns the number of acknowledged writes so far.
     pub fn answered(&self) -> u64 {
         self.answered.load(Ordering::Relaxed)
     }
 
-    /// Ends them; answers how many writes failed.
+    /// Stops the writers. Returns the number of failed writes.
     pub async fn stop(self) -> u64 {
         self.stop.store(true, Ordering::Relaxed);
         self.clients.join_all().await;
@@ -248,14 +248,14 @@ impl Background {
     }
 }
 
-/// The last of something, written rarely.
-mod parking {
+/// A cell for the most recent error, which is rarely written.
+mod last_error_cell {
     use std::sync::{Mutex, PoisonError};
 
     #[derive(Default)]
-    pub struct Last(Mutex<Option<String>>);
+    pub struct LastError(Mutex<Option<String>>);
 
-    impl Last {
+    impl LastError {
         pub fn set(&self, text: String) {
             *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(text);
         }

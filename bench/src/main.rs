@@ -1,6 +1,6 @@
-//! `meshkit-bench`: the mesh beside etcd.
+//! `meshkit-bench`: benchmarks of the mesh against etcd.
 //!
-//! Exit codes: 0 measured · 1 measured, but calls failed or a limit was missed · 2 usage · 3 could not be measured.
+//! Exit codes: 0 measured · 1 measured, but calls failed or a limit was missed · 2 usage error · 3 could not measure.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a program that reports")]
 
@@ -18,7 +18,7 @@ use meshkit_bench::{
     scale, service, shards, transports, usage, watchers,
 };
 
-/// Measures the mesh beside etcd.
+/// Benchmarks the mesh against etcd.
 #[derive(Debug, Parser)]
 struct Arguments {
     #[command(subcommand)]
@@ -27,23 +27,24 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Start both, load them in turns, and print a table of ratios. Needs etcd (`apt-get install etcd-server`).
+    /// Start both systems, load them alternately, and print a table of ratios. Needs etcd (`apt-get install
+    /// etcd-server`).
     Compare(Compare),
-    /// Read one peer over HTTP/2 and over HTTP/3 in turns, and print what a request costs the node.
+    /// Read one peer over HTTP/2 and HTTP/3 alternately, and print the node's cost per request.
     Transports {
-        /// How many read at once.
+        /// Number of concurrent clients.
         #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(u64).range(1..=4_096))]
         clients: u64,
-        /// Measurements of each.
+        /// Measurements of each transport.
         #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
         rounds: u32,
         /// Duration of each measurement.
         #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u64).range(1..=3_600))]
         seconds: u64,
     },
-    /// Open thousands of watches on one node, and on one member of etcd, and time how soon a change is at all of them.
+    /// Open thousands of watches on one node and on one etcd member, and time the delivery of a change to all of them.
     Watchers(Watchers),
-    /// Make a large shard map, and time queries and simulations of it, beside etcd's ranges of as many keys.
+    /// Time queries and simulations of a large shard map, against etcd range reads of as many keys.
     Shards {
         /// Peers that own the shards.
         #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u16).range(2..=10_000))]
@@ -51,17 +52,17 @@ enum Command {
         /// Namespaces, of 1,000 shards each.
         #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=200))]
         namespaces: u16,
-        /// Who ask at once.
+        /// Number of concurrent clients.
         #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..=256))]
         clients: u16,
-        /// How long each measurement takes.
+        /// Duration of each measurement.
         #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=600))]
         seconds: u64,
         /// Leave etcd out.
         #[arg(long)]
         no_etcd: bool,
     },
-    /// Time what the pure parts take with a large shard map: layouts, rounds of the controllers, applying their batches.
+    /// Time the I/O-free code on a large shard map: layouts, controller rounds, and applying their batches.
     Plan {
         /// Peers that own the shards.
         #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u16).range(2..=10_000))]
@@ -69,7 +70,7 @@ enum Command {
         /// Namespaces.
         #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=200))]
         namespaces: u16,
-        /// Shards of each.
+        /// Shards per namespace.
         #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=65_536))]
         shards: u32,
     },
@@ -81,7 +82,7 @@ enum Command {
     Service(service::Options),
     /// Measure costs at the usual size and at ten times that. Exits 1 if one grows over 25 % faster than the records.
     Scale(scale::Options),
-    /// Fill a mesh, and measure how its nodes come back and how much memory they take.
+    /// Fill a mesh, and measure its nodes' recovery time and memory.
     Recover {
         /// Peers.
         #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
@@ -89,7 +90,7 @@ enum Command {
         /// Entries of the log and of the audit trail.
         #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
         entries: u64,
-        /// What is measured.
+        /// The parts to measure.
         #[arg(long, value_delimiter = ',', default_values_t = Part::ALL)]
         parts: Vec<Part>,
         /// Leave etcd out.
@@ -125,7 +126,7 @@ struct Compare {
     /// The systems to measure.
     #[arg(long, value_enum, default_value_t)]
     sides: Sides,
-    /// A document to put the table into, between its two marks.
+    /// Write the tables into this document, between its two markers.
     #[arg(long)]
     write: Option<PathBuf>,
     /// Leader kills on each side, for `failover`.
@@ -192,7 +193,7 @@ impl Compare {
     }
 }
 
-/// How many watch, and how.
+/// The options of `watchers`.
 #[derive(Debug, clap::Args)]
 struct Watchers {
     /// Connections with gRPC watches.
@@ -358,6 +359,6 @@ fn recover(plan: recover::Plan, parts: &[Part], environment: &[(String, String)]
 }
 
 fn variable(text: &str) -> Result<(String, String), String> {
-    let (name, value) = text.split_once('=').ok_or("it is to be NAME=VALUE")?;
+    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
     Ok((name.to_owned(), value.to_owned()))
 }

@@ -1,4 +1,4 @@
-//! The mesh as it comes: three nodes, TLS, authentication, audit, history, idempotency and fsync all on.
+//! A mesh with default settings: three nodes with TLS, authentication, audit, history, idempotency and fsync.
 
 use std::{
     collections::BTreeMap,
@@ -24,7 +24,7 @@ use crate::{Error, Result, link::Link, load::Target};
 /// The label that is patched.
 const LABEL: &str = "payload";
 
-/// Registrations under way at once.
+/// Number of concurrent registrations.
 const REGISTER_WIDTH: usize = 128;
 
 const LEADER_WITHIN: Duration = Duration::from_secs(30);
@@ -40,15 +40,15 @@ impl Mesh {
     /// Starts three nodes in real processes.
     ///
     /// # Errors
-    /// Where they do not become ready.
+    /// The nodes do not become ready.
     pub fn start() -> Result<Self> {
         Self::start_with(node_harness::Options::default())
     }
 
-    /// The same with settings of the nodes.
+    /// Starts the nodes with the given options.
     ///
     /// # Errors
-    /// Where they do not become ready.
+    /// The nodes do not become ready.
     pub fn start_with(options: node_harness::Options) -> Result<Self> {
         let processes = node_harness::Mesh::start(options)?;
         let call = |doing: &str| {
@@ -76,15 +76,15 @@ impl Mesh {
         &self.processes
     }
 
-    /// The processes, to be killed and started again.
+    /// Returns the processes, for killing and restarting them.
     pub fn processes_mut(&mut self) -> &mut node_harness::Mesh {
         &mut self.processes
     }
 
-    /// Makes room for so many peers.
+    /// Raises the limit on peers to at least `peers`.
     ///
     /// # Errors
-    /// Where that is refused.
+    /// The mesh rejects the change.
     pub async fn limit_peers(&self, peers: usize) -> Result<()> {
         self.set_limit("limits.peers", peers.max(10_000)).await
     }
@@ -114,7 +114,7 @@ impl Mesh {
     /// Registers the peers whose labels are patched.
     ///
     /// # Errors
-    /// Where one is refused.
+    /// A registration fails.
     pub async fn register(&self, peers: usize) -> Result<()> {
         self.register_range(0..peers).await
     }
@@ -139,10 +139,10 @@ impl Mesh {
             .await
     }
 
-    /// The endpoint of the node that leads, and what is needed to connect.
+    /// Returns the TLS settings and the leader's endpoint.
     ///
     /// # Errors
-    /// Where there is none within 30 s.
+    /// There is no leader within 30 s.
     pub async fn leader(&self) -> Result<(Arc<TlsConnect>, Endpoint)> {
         let start = Instant::now();
         while start.elapsed() < LEADER_WITHIN {
@@ -181,23 +181,23 @@ impl Mesh {
                 return Ok(node);
             }
         }
-        Err(Error::Worthless(format!("cannot find a node at {endpoint}")))
+        Err(Error::Invalid(format!("cannot find a node at {endpoint}")))
     }
 
-    /// A node's own endpoint.
+    /// Returns a node's endpoint.
     ///
     /// # Errors
-    /// Where there is no such node.
+    /// There is no such node.
     pub fn endpoint(&self, node: u64) -> Result<Endpoint> {
         let api = &self.processes.node(node)?.api;
         api.parse()
-            .map_err(|error| Error::Worthless(format!("the endpoint {api} of node {node} is none: {error}")))
+            .map_err(|error| Error::Invalid(format!("the endpoint {api} of node {node} is invalid: {error}")))
     }
 
-    /// The newest revision that a node shows of itself, once it has a vote.
+    /// Returns a node's latest local revision, or `None` if it has no vote yet.
     ///
     /// # Errors
-    /// Where it does not answer in time.
+    /// The node does not respond in time.
     pub async fn revision(&self, node: &Endpoint, within: Duration) -> Result<Option<u64>> {
         let options = CallOptions {
             only: Some(node.clone()),
@@ -218,18 +218,18 @@ impl Mesh {
         Ok((!voteless).then_some(status.revision))
     }
 
-    /// The load, as the mesh takes it, with an operator's token.
+    /// Returns the load's operations with an operator's token.
     ///
     /// # Errors
-    /// Where the token cannot be sent.
+    /// The token is not a valid header value.
     pub fn target(&self) -> Result<Patches> {
         self.with(&self.processes.info().tokens.operate)
     }
 
-    /// The same with an admin's token.
+    /// Returns the load's operations with an admin's token.
     ///
     /// # Errors
-    /// Where the token cannot be sent.
+    /// The token is not a valid header value.
     pub fn admin(&self) -> Result<Patches> {
         self.with(&self.processes.info().tokens.admin)
     }
@@ -237,30 +237,30 @@ impl Mesh {
     fn with(&self, token: &str) -> Result<Patches> {
         let authorization = format!("Bearer {token}")
             .parse()
-            .map_err(|_| Error::Worthless("the token cannot be sent".to_owned()))?;
+            .map_err(|_| Error::Invalid("the token is not a valid header value".to_owned()))?;
         Ok(Patches { authorization })
     }
 
-    /// The endpoint of a node other than this one.
+    /// Returns the endpoint of a node other than this one.
     ///
     /// # Errors
-    /// Where there is no other.
+    /// There is no other node.
     pub fn other_than(&self, endpoint: &Endpoint) -> Result<Endpoint> {
         let other = self.client.endpoints().iter().find(|other| *other != endpoint);
         other
             .cloned()
-            .ok_or_else(|| Error::Worthless("there is one node only".to_owned()))
+            .ok_or_else(|| Error::Invalid("there is one node only".to_owned()))
     }
 }
 
-/// The load, as the mesh takes it: each write with a token and an idempotency key of its own, each read with a token.
+/// The load's operations on the mesh. Every call carries a token, and every write its own idempotency key.
 #[derive(Debug, Clone)]
 pub struct Patches {
     authorization: MetadataValue<Ascii>,
 }
 
 impl Patches {
-    /// A message with the token.
+    /// Wraps a message in a request with the token.
     pub(crate) fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         request

@@ -1,6 +1,6 @@
-//! What the pure parts take with a large shard map: they are timed alone, in this process, with nothing beside them.
+//! Times the I/O-free code on a large shard map, in this process and without other load.
 //!
-//! Applying an entry holds up every other one, on every node; planning holds up only the leader's own work.
+//! Applying an entry delays all later entries on every node. Planning delays only the leader's own work.
 
 use std::{
     fmt::Write as _,
@@ -22,33 +22,33 @@ use crate::{
     world::{BATCH, START_MS, World, peer},
 };
 
-/// How large the map is.
+/// The size of the shard map.
 #[derive(Debug, Clone, Copy)]
 pub struct Plan {
     /// Peers that own the shards.
     pub peers: usize,
     /// Namespaces.
     pub namespaces: usize,
-    /// Shards of each.
+    /// Shards per namespace.
     pub shards: u32,
 }
 
-/// How often a round is made.
+/// Number of controller rounds.
 const ROUNDS: usize = 10;
 
-/// Runs it; answers a table.
+/// Runs the measurements, and returns a table.
 ///
 /// # Errors
-/// The state refuses what it should take.
-pub fn run(plan: Plan, say: impl Fn(&str)) -> Result<String> {
-    say(&format!("{} peers", plan.peers));
+/// The state machine rejects a command.
+pub fn run(plan: Plan, progress: impl Fn(&str)) -> Result<String> {
+    progress(&format!("{} peers", plan.peers));
     let mut world = World::with_peers(plan.peers)?;
-    say(&format!("{} namespaces of {} shards", plan.namespaces, plan.shards));
+    progress(&format!("{} namespaces of {} shards", plan.namespaces, plan.shards));
     let (mut laid, mut shaped) = (Vec::new(), Vec::new());
     for number in 0..plan.namespaces {
         make(&mut world, plan, number, &mut laid, &mut shaped)?;
     }
-    say("one peer is drained");
+    progress("one peer is drained");
     world.run(DrainPeer { id: peer(0)? }.into())?;
     let (mut rounds, mut begun) = (Vec::new(), Vec::new());
     let mut moves = 0;
@@ -78,7 +78,7 @@ pub fn run(plan: Plan, say: impl Fn(&str)) -> Result<String> {
     ))
 }
 
-/// Makes a namespace as the controllers do.
+/// Creates a namespace as the controllers do.
 fn make(
     world: &mut World,
     plan: Plan,
@@ -129,7 +129,7 @@ fn table(plan: Plan, rows: &[(String, Vec<Duration>)]) -> String {
         let mut sorted = times.clone();
         sorted.sort_unstable();
         let ms = |time: Option<&Duration>| time.copied().unwrap_or_default().as_secs_f64() * 1e3;
-        // Writing to a text cannot fail.
+        // Writing to a `String` cannot fail.
         let _ = writeln!(
             text,
             "| {what} | {} | {:.2} | {:.2} |",

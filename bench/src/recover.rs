@@ -1,8 +1,8 @@
-//! How long a node takes to be back, and what it needs: restart, replay of the log, rebuilding by snapshot, memory.
+//! Measures a node's recovery time and memory: restart, log replay, and rebuild from a snapshot.
 //!
-//! A mesh is filled, its memory is measured beside that of etcd, then a follower is made to come back. What is measured
-//! is wall time from starting the process until the node has a vote and shows every revision that the others had when
-//! it was killed. Each part can be measured alone.
+//! It fills a mesh, compares its memory with etcd's, then kills and restarts a follower. Recovery time runs from the
+//! process start until the node has a vote and every revision that existed at the kill. Each part can be measured
+//! alone.
 
 mod fill;
 mod report;
@@ -19,35 +19,35 @@ use tokio::runtime::Runtime;
 pub use self::report::{Memory, Rebuilt, Report};
 use crate::{Error, Result, load::Background, mesh::Mesh, usage::Usage};
 
-/// How long a node may take to be back before the measurement is given up.
-const BACK_WITHIN: Duration = Duration::from_secs(120);
-/// How often a node that is to come back is asked how far it is.
-const ASKED_EVERY: Duration = Duration::from_millis(20);
-/// How long it is waited for an answer: after that the client would be in a long pause between two attempts.
-const ANSWER_WITHIN: Duration = Duration::from_millis(300);
-/// How long nothing is done before memory is measured at rest.
+/// Timeout for a node's recovery.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
+/// Interval at which a recovering node is polled.
+const POLL_EVERY: Duration = Duration::from_millis(20);
+/// Timeout for one poll. With a longer one, the client would enter a long backoff.
+const POLL_TIMEOUT: Duration = Duration::from_millis(300);
+/// Idle time before memory is measured at rest.
 const REST: Duration = Duration::from_secs(30);
-/// Clients that write while a node is rebuilt, and how long their rate is measured before.
+/// Number of writers during a rebuild, and the duration of their baseline measurement.
 const WRITERS: usize = 64;
 const BEFORE: Duration = Duration::from_secs(5);
-/// Their rate meanwhile is taken over at least as long.
+/// Minimum duration of the rate measurement during the rebuild.
 const MEANWHILE_MIN: Duration = Duration::from_secs(2);
 
-/// What can be measured.
+/// A part of the measurement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Part {
-    /// Memory of the nodes, beside etcd's.
+    /// Memory of the nodes, compared with etcd's.
     Memory,
     /// Restart of a node whose state is flushed.
     Restart,
-    /// Restart of a node that has to apply its whole log again: on a mesh of its own, which flushes nothing.
+    /// Restart of a node that must replay its whole log. It uses a separate mesh that never flushes.
     Replay,
-    /// A wiped node that is filled by snapshot while writes go on.
+    /// Rebuild of a wiped node from a snapshot, under write load.
     Rebuild,
 }
 
 impl Part {
-    /// All of them.
+    /// All parts.
     pub const ALL: [Self; 4] = [Self::Memory, Self::Restart, Self::Replay, Self::Rebuild];
 }
 
@@ -62,21 +62,21 @@ impl std::fmt::Display for Part {
     }
 }
 
-/// What to fill the mesh with.
+/// The size of the data set.
 #[derive(Debug, Clone, Copy)]
 pub struct Plan {
     /// Peers.
     pub peers: usize,
     /// Entries of the log and of the audit trail, registrations included.
     pub entries: usize,
-    /// Whether etcd is filled with as many keys, for its memory.
+    /// If true, etcd is filled with as many keys to compare memory.
     pub etcd: bool,
 }
 
 /// Measures `parts`, with these variables in the nodes' environment.
 ///
 /// # Errors
-/// Where the mesh cannot be started or filled, or a node does not come back.
+/// The mesh cannot be started or filled, or a node does not recover.
 pub fn run(
     plan: Plan,
     parts: &[Part],
@@ -114,7 +114,7 @@ pub fn run(
     let follower = runtime.block_on(follower(&mesh))?;
     if parts.contains(&Part::Restart) {
         progress(format!("restarting node {follower}"));
-        report.restart = Some(come_back(&runtime, &mut mesh, follower, false)?);
+        report.restart = Some(restart_and_catch_up(&runtime, &mut mesh, follower, false)?);
     }
     if parts.contains(&Part::Rebuild) {
         progress(format!("rebuilding node {follower} under load"));
@@ -131,12 +131,12 @@ fn memory(pids: &[u32], progress: &mut impl FnMut(String)) -> Result<Memory> {
     Ok(Memory { loaded, rested })
 }
 
-/// A node whose state store never flushed has to apply its whole log again.
+/// Measures the restart of a node that never flushed its state store, and so must replay its whole log.
 fn replay(runtime: &Runtime, plan: Plan, environment: &[(String, String)]) -> Result<Duration> {
     let never = [
         ("MESHKIT_STORAGE__STATE_FLUSH_BYTES", "4294967296"),
         ("MESHKIT_STORAGE__STATE_FLUSH_INTERVAL_MS", "3600000"),
-        // The engine writes out what is larger on its own.
+        // RocksDB would flush a full memtable by itself.
         ("MESHKIT_STORAGE__MEMTABLE_BYTES", "4294967296"),
         ("MESHKIT_RAFT__SNAPSHOT_ENTRIES", "100000000"),
     ];
@@ -147,11 +147,11 @@ fn replay(runtime: &Runtime, plan: Plan, environment: &[(String, String)]) -> Re
     })?;
     runtime.block_on(fill::mesh(&mesh, plan))?;
     let follower = runtime.block_on(follower(&mesh))?;
-    come_back(runtime, &mut mesh, follower, false)
+    restart_and_catch_up(runtime, &mut mesh, follower, false)
 }
 
-/// Kills a node, starts it again, and waits until it has caught up with what there was before.
-pub(crate) fn come_back(runtime: &Runtime, mesh: &mut Mesh, node: u64, wipe: bool) -> Result<Duration> {
+/// Kills and restarts a node. Returns the time until it has caught up with the revision at the kill.
+pub(crate) fn restart_and_catch_up(runtime: &Runtime, mesh: &mut Mesh, node: u64, wipe: bool) -> Result<Duration> {
     let data = PathBuf::from(&mesh.processes().node(node)?.data);
     let leader = runtime.block_on(mesh.leader())?.1;
     let there = runtime.block_on(mesh.revision(&leader, Duration::from_secs(5)))?;
@@ -162,20 +162,21 @@ pub(crate) fn come_back(runtime: &Runtime, mesh: &mut Mesh, node: u64, wipe: boo
     let began = Instant::now();
     mesh.processes_mut().restart(node)?;
     let own = mesh.endpoint(node)?;
-    // It does not answer at once: no answer is no error. Asking must cost next to nothing, since writes are counted meanwhile.
-    while runtime.block_on(mesh.revision(&own, ANSWER_WITHIN)).ok().flatten() < there {
-        if began.elapsed() > BACK_WITHIN {
+    // The node does not respond at first, which is not an error. Polling must be cheap, because writes are being
+    // measured.
+    while runtime.block_on(mesh.revision(&own, POLL_TIMEOUT)).ok().flatten() < there {
+        if began.elapsed() > RECOVERY_TIMEOUT {
             return Err(Error::Late {
                 what: format!("node {node} to catch up"),
-                seconds: BACK_WITHIN.as_secs(),
+                seconds: RECOVERY_TIMEOUT.as_secs(),
             });
         }
-        std::thread::sleep(ASKED_EVERY);
+        std::thread::sleep(POLL_EVERY);
     }
     Ok(began.elapsed())
 }
 
-/// Writes per second before and while a wiped node is rebuilt, and how long that takes.
+/// Measures the rebuild of a wiped node, and the write rate before and during it.
 fn rebuild(runtime: &Runtime, mesh: &mut Mesh, node: u64, plan: Plan) -> Result<Rebuilt> {
     let target = mesh.target()?;
     let leader = runtime.block_on(mesh.leader())?;
@@ -189,7 +190,7 @@ fn rebuild(runtime: &Runtime, mesh: &mut Mesh, node: u64, plan: Plan) -> Result<
     let first = now();
     std::thread::sleep(BEFORE);
     let second = now();
-    let took = come_back(runtime, mesh, node, true)?;
+    let took = restart_and_catch_up(runtime, mesh, node, true)?;
     std::thread::sleep(MEANWHILE_MIN.saturating_sub(second.1.elapsed()));
     let third = now();
     let errors = runtime.block_on(writers.stop());
@@ -213,5 +214,5 @@ pub(crate) async fn follower(mesh: &Mesh) -> Result<u64> {
     let found = nodes.find(|node| node.api.trim_end_matches('/') != leader.trim_end_matches('/'));
     found
         .map(|node| node.id)
-        .ok_or_else(|| Error::Worthless("there is no follower".to_owned()))
+        .ok_or_else(|| Error::Invalid("there is no follower".to_owned()))
 }

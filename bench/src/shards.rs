@@ -1,8 +1,8 @@
-//! Queries and simulations of a large shard map, beside etcd's ranges of as many keys.
+//! Queries and simulations of a large shard map, compared with etcd range reads of as many keys.
 //!
-//! Both sides answer linearizably, over TLS, to the same number of clients, each of which asks again when it is answered; a
-//! key of etcd holds as many bytes as a shard's record has in JSON. Clients share the machine with what they measure.
-//! Before all of it, how long the SDK's map takes to find a key, which asks nobody.
+//! Both sides serve linearizable reads over TLS to the same number of closed-loop clients. An etcd value is as large as
+//! a shard's record in JSON. The clients run on the same machine as the servers. The run first times local key lookups
+//! in the SDK's map.
 
 use std::{
     fmt::Write as _,
@@ -32,40 +32,40 @@ use crate::{
     mesh::{self, Mesh, Patches},
 };
 
-/// What is measured.
+/// The parameters of the measurement.
 #[derive(Debug, Clone, Copy)]
 pub struct Plan {
     /// Peers that own the shards.
     pub peers: usize,
     /// Namespaces.
     pub namespaces: usize,
-    /// Shards of each: a page of a list.
+    /// Shards per namespace, which is also one page of a list.
     pub shards: u32,
-    /// Who ask at once.
+    /// Number of concurrent clients.
     pub clients: usize,
-    /// How long a client rests before it asks again.
+    /// A client's pause between requests.
     pub rest: Duration,
-    /// How long each measurement takes.
+    /// Duration of each measurement.
     pub window: Duration,
-    /// Whether etcd is measured beside it.
+    /// If true, etcd is measured too.
     pub etcd: bool,
 }
 
-/// How long clients rest that do not ask again as soon as they are answered.
+/// The pause between requests in the measurements with paced clients.
 const REST: Duration = Duration::from_millis(100);
-/// Namespaces that are made at once.
+/// Number of namespaces created concurrently.
 const MAKING: usize = 4;
 /// Connections that the clients share.
 const LINKS: usize = 4;
-/// How many bytes one shard has in JSON, as etcd's values have.
+/// Size of one shard in JSON, and of an etcd value.
 const RECORD_BYTES: usize = 420;
-/// How long making one namespace may take.
+/// Timeout for creating one namespace.
 const MADE_WITHIN: Duration = Duration::from_secs(60);
 /// Shards of the map in which keys are looked up.
 const LOOKED_UP_IN: u32 = 65_536;
-/// How often that many keys are looked up: one time each.
+/// Number of timed rounds of lookups.
 const LOOKUP_ROUNDS: usize = 2_000;
-/// A clock takes too long to be asked for every single one.
+/// Lookups per round. Reading the clock for each lookup would cost too much.
 const LOOKUPS_IN_ROUND: u32 = 1_000;
 
 struct Row {
@@ -75,51 +75,51 @@ struct Row {
     window: Duration,
 }
 
-/// Runs it; answers a table.
+/// Runs the measurements, and returns their tables.
 ///
 /// # Errors
 /// A side does not start, or a call fails.
-pub fn run(plan: Plan, say: impl Fn(&str)) -> Result<String> {
+pub fn run(plan: Plan, progress: impl Fn(&str)) -> Result<String> {
     let runtime = tokio::runtime::Runtime::new().map_err(Error::Runtime)?;
-    say("lookups in the SDK's map");
+    progress("lookups in the SDK's map");
     let lookups = lookups(plan.peers)?;
     runtime.block_on(async {
         let mesh = Mesh::start_with(Options::default())?;
         let (tls, leader) = mesh.leader().await?;
-        say(&format!("{} peers", plan.peers));
+        progress(&format!("{} peers", plan.peers));
         mesh.register(plan.peers).await?;
-        let asks = Asks {
+        let calls = AdminCalls {
             target: mesh.admin()?,
             bearer: format!("Bearer {}", mesh.processes().info().tokens.admin),
         };
-        say(&format!("{} namespaces of {} shards", plan.namespaces, plan.shards));
+        progress(&format!("{} namespaces of {} shards", plan.namespaces, plan.shards));
         create_namespaces(&mesh, plan.namespaces, plan.shards).await?;
-        // A node closes connections on which nothing is asked for a while.
+        // Connect only now, because a node closes idle connections.
         let links = open(&tls, &leader).await?;
         let mut rows = Vec::new();
         for plan in [plan, Plan { rest: REST, ..plan }] {
-            say("lists of one namespace, gRPC");
+            progress("lists of one namespace, gRPC");
             let page = |link, number: usize| {
                 let request = ListShardsRequest {
                     namespace: namespace(number % plan.namespaces),
                     limit: plan.shards,
                     ..Default::default()
                 };
-                asks.clone().lists(link, request, Some(plan.shards as usize))
+                calls.clone().lists(link, request, Some(plan.shards as usize))
             };
             rows.push(timed(plan, &links, "mesh, a namespace's shards, gRPC", page).await?);
-            say("lists of one namespace, JSON");
+            progress("lists of one namespace, JSON");
             let page = |link, number: usize| {
                 let limit = plan.shards;
                 let path = format!(
                     "/meshkit/shards?namespace={}&limit={limit}",
                     namespace(number % plan.namespaces)
                 );
-                asks.clone().reads(link, path)
+                calls.clone().reads(link, path)
             };
             rows.push(timed(plan, &links, "mesh, the same, JSON", page).await?);
         }
-        say("lists of one owner");
+        progress("lists of one owner");
         rows.push(
             timed(
                 plan,
@@ -131,23 +131,23 @@ pub fn run(plan: Plan, say: impl Fn(&str)) -> Result<String> {
                         limit: 1_000,
                         ..Default::default()
                     };
-                    asks.clone().lists(link, request, None)
+                    calls.clone().lists(link, request, None)
                 },
             )
             .await?,
         );
         if plan.etcd {
-            say("etcd");
-            rows.extend(beside(plan, &mesh).await?);
+            progress("etcd");
+            rows.extend(measure_etcd(plan, &mesh).await?);
         }
-        say("simulations");
-        let (simulated, writes) = simulations(plan, &mesh, &asks).await?;
+        progress("simulations");
+        let (simulated, writes) = simulations(plan, &mesh, &calls).await?;
         rows.push(simulated);
         Ok(table(plan, &rows, writes) + &lookups)
     })
 }
 
-/// A table of how long a key takes in the SDK's own map of one large namespace.
+/// Times key lookups in the SDK's map of one large namespace. Returns a table.
 fn lookups(peers: usize) -> Result<String> {
     let shards = (0..LOOKED_UP_IN).map(|shard| Shard {
         namespace: namespace(0),
@@ -171,7 +171,7 @@ fn lookups(peers: usize) -> Result<String> {
         let found = found.count();
         times.push(start.elapsed() / LOOKUPS_IN_ROUND);
         if found != keys.len() {
-            return Err(Error::Worthless(format!("{found} of {} keys were found", keys.len())));
+            return Err(Error::Invalid(format!("{found} of {} keys were found", keys.len())));
         }
     }
     times.sort_unstable();
@@ -190,18 +190,18 @@ fn lookups(peers: usize) -> Result<String> {
 
 /// Calls with an admin's token.
 #[derive(Clone)]
-struct Asks {
+struct AdminCalls {
     target: Patches,
     bearer: String,
 }
 
-impl Asks {
+impl AdminCalls {
     async fn lists(self, link: Link, request: ListShardsRequest, count: Option<usize>) -> Result<()> {
         let path = "/meshkit.v1.ShardService/ListShards";
         let answer: ListShardsResponse = link.unary(path, self.target.request(request)).await.map_err(refused)?;
         match count.is_none_or(|count| answer.items.len() == count) && !answer.items.is_empty() {
             true => Ok(()),
-            false => Err(Error::Worthless(format!("{} shards were listed", answer.items.len()))),
+            false => Err(Error::Invalid(format!("{} shards were listed", answer.items.len()))),
         }
     }
 
@@ -209,10 +209,10 @@ impl Asks {
         let response = link.get(&path, &self.bearer).await.map_err(refused)?;
         let status = response.status();
         let body = response.into_body().collect().await;
-        let bytes = body.map_err(|error| Error::Worthless(format!("an answer broke off: {error}")))?;
+        let bytes = body.map_err(|error| Error::Invalid(format!("cannot read a response: {error}")))?;
         match status.is_success() && bytes.to_bytes().len() > RECORD_BYTES {
             true => Ok(()),
-            false => Err(Error::Worthless(format!("a list was answered {status}"))),
+            false => Err(Error::Invalid(format!("a list request returned {status}"))),
         }
     }
 
@@ -225,7 +225,7 @@ impl Asks {
         let answer: SimulateShardsResponse = link.unary(path, self.target.request(request)).await.map_err(refused)?;
         match answer.moved > 0 && answer.unowned == 0 {
             true => Ok(()),
-            false => Err(Error::Worthless("a simulation moved nothing".to_owned())),
+            false => Err(Error::Invalid("a simulation moved nothing".to_owned())),
         }
     }
 }
@@ -242,7 +242,7 @@ async fn open(tls: &Arc<api_client::TlsConnect>, endpoint: &api_client::Endpoint
     Ok(links)
 }
 
-/// Makes the namespaces, and waits until each has all its shards.
+/// Creates the namespaces, and waits until each has all its shards.
 pub(crate) async fn create_namespaces(mesh: &Mesh, namespaces: usize, shards: u32) -> Result<()> {
     let (tls, leader) = mesh.leader().await?;
     let (link, admin) = (&Link::open(&tls, &leader).await?, &mesh.admin()?);
@@ -280,7 +280,7 @@ pub(crate) async fn create_namespaces(mesh: &Mesh, namespaces: usize, shards: u3
         .await
 }
 
-/// Lets the clients ask again and again for a while.
+/// Runs closed-loop clients for one window, and records their latencies.
 async fn timed<F: Future<Output = Result<()>> + Send + 'static>(
     plan: Plan,
     links: &[Link],
@@ -294,7 +294,7 @@ async fn timed<F: Future<Output = Result<()>> + Send + 'static>(
     let mut next = |asking: &mut JoinSet<Result<Duration>>| {
         if let Some(link) = links.get(number % links.len().max(1)) {
             let asked = ask(link.clone(), number);
-            // The first of each are spread over a rest, or all would ask at once each time.
+            // Spread the clients' first requests over one pause, or they would stay synchronized.
             let rest = match number < plan.clients {
                 true => {
                     plan.rest * u32::try_from(number).unwrap_or_default() / u32::try_from(plan.clients).unwrap_or(1)
@@ -311,7 +311,7 @@ async fn timed<F: Future<Output = Result<()>> + Send + 'static>(
     };
     (0..plan.clients).for_each(|_| next(&mut asking));
     while let Some(done) = asking.join_next().await {
-        let took = done.map_err(|error| Error::Worthless(format!("a client died: {error}")))?;
+        let took = done.map_err(|error| Error::Invalid(format!("a client died: {error}")))?;
         times.push(took?);
         if start.elapsed() < plan.window {
             next(&mut asking);
@@ -329,8 +329,8 @@ async fn timed<F: Future<Output = Result<()>> + Send + 'static>(
     })
 }
 
-/// Ranges of as many keys of etcd.
-async fn beside(plan: Plan, mesh: &Mesh) -> Result<Vec<Row>> {
+/// Measures etcd range reads of as many keys.
+async fn measure_etcd(plan: Plan, mesh: &Mesh) -> Result<Vec<Row>> {
     let directory = mesh.processes().scratch().join("etcd");
     let cluster = etcd::Cluster::start(mesh.processes().programs(), &directory).await?;
     let (tls, leader) = cluster.leader().await?;
@@ -339,7 +339,7 @@ async fn beside(plan: Plan, mesh: &Mesh) -> Result<Vec<Row>> {
     let put = |key: usize| {
         let link = links.get(key % links.len()).cloned();
         async move {
-            let link = link.ok_or_else(|| Error::Worthless("no connection".to_owned()))?;
+            let link = link.ok_or_else(|| Error::Invalid("no connection".to_owned()))?;
             etcd::put_at(&link, key_of(key, plan).into(), "x".repeat(RECORD_BYTES))
                 .await
                 .map_err(refused)
@@ -354,14 +354,14 @@ async fn beside(plan: Plan, mesh: &Mesh) -> Result<Vec<Row>> {
         async move {
             let request = RangeRequest {
                 key: format!("{space}/").into(),
-                // What comes after every key with that beginning.
+                // The first key after all keys with that prefix.
                 range_end: format!("{space}0").into(),
             };
             let path = "/etcdserverpb.KV/Range";
             let answer: RangeResponse = link.unary(path, tonic::Request::new(request)).await.map_err(refused)?;
             match answer.kvs.len() == plan.shards as usize {
                 true => Ok(()),
-                false => Err(Error::Worthless(format!("{} keys were found", answer.kvs.len()))),
+                false => Err(Error::Invalid(format!("{} keys were found", answer.kvs.len()))),
             }
         }
     };
@@ -377,8 +377,8 @@ fn key_of(key: usize, plan: Plan) -> String {
     format!("{}/{:05}", namespace(key / shards), key % shards)
 }
 
-/// One simulation after the other on a node that does not lead, and the rate of writes before and meanwhile.
-async fn simulations(plan: Plan, mesh: &Mesh, asks: &Asks) -> Result<(Row, (f64, f64))> {
+/// Runs simulations one after another on a follower. Also returns the write rate before and during them.
+async fn simulations(plan: Plan, mesh: &Mesh, calls: &AdminCalls) -> Result<(Row, (f64, f64))> {
     let (tls, leader) = mesh.leader().await?;
     let follower = mesh.other_than(&leader)?;
     let links = open(&tls, &leader).await?;
@@ -386,7 +386,7 @@ async fn simulations(plan: Plan, mesh: &Mesh, asks: &Asks) -> Result<(Row, (f64,
     let mut writers = JoinSet::new();
     for (client, link) in (0..plan.clients).zip(links.iter().cycle()) {
         let (target, link, stop, written) = (
-            asks.target.clone(),
+            calls.target.clone(),
             link.clone(),
             Arc::clone(&stop),
             Arc::clone(&written),
@@ -404,7 +404,7 @@ async fn simulations(plan: Plan, mesh: &Mesh, asks: &Asks) -> Result<(Row, (f64,
     let start = Instant::now();
     tokio::time::sleep(plan.window).await;
     let before = rate(0, start);
-    // A node closes connections on which nothing is asked for a while.
+    // Connect only now, because a node closes idle connections.
     let elsewhere = open(&tls, &follower).await?;
     let (from, start) = (written.load(Ordering::Relaxed), Instant::now());
     let one = Plan { clients: 1, ..plan };
@@ -412,20 +412,20 @@ async fn simulations(plan: Plan, mesh: &Mesh, asks: &Asks) -> Result<(Row, (f64,
         one,
         &elsewhere,
         "mesh, losing one peer simulated over all shards, while writing",
-        |link, number| asks.clone().simulates(link, mesh::id(number % plan.peers)),
+        |link, number| calls.clone().simulates(link, mesh::id(number % plan.peers)),
     )
     .await?;
     let meanwhile = rate(from, start);
     stop.store(true, Ordering::Relaxed);
     while let Some(done) = writers.join_next().await {
-        done.map_err(|error| Error::Worthless(format!("a writer died: {error}")))?
+        done.map_err(|error| Error::Invalid(format!("a writer died: {error}")))?
             .map_err(refused)?;
     }
     Ok((row, (before, meanwhile)))
 }
 
 fn refused(status: tonic::Status) -> Error {
-    Error::Worthless(format!("a call failed: {status}"))
+    Error::Invalid(format!("a call failed: {status}"))
 }
 
 fn table(plan: Plan, rows: &[Row], writes: (f64, f64)) -> String {
@@ -442,7 +442,7 @@ fn table(plan: Plan, rows: &[Row], writes: (f64, f64)) -> String {
     );
     for row in rows {
         let rate = row.times.len() as f64 / row.window.as_secs_f64();
-        // Writing to a text cannot fail.
+        // Writing to a `String` cannot fail.
         let _ = writeln!(
             text,
             "| {} | {:.1} | {:.1} | {:.1} | {rate:.0} |",

@@ -1,4 +1,4 @@
-//! What was measured, as a table for `docs/performance.md`.
+//! The results of `compare`, as tables for `docs/performance.md`.
 
 use std::{fmt::Write as _, path::Path, time::Duration};
 
@@ -8,11 +8,11 @@ use crate::{
     ratios::{self, Figure, Metric},
 };
 
-/// Between these lines a document holds the last measurement; whatever else it says is its author's.
+/// Markers around the generated tables in a document. The rest of the document is not touched.
 const BEGIN: &str = "<!-- measured side by side: begin -->";
 const END: &str = "<!-- measured side by side: end -->";
 
-/// Where it was measured.
+/// The machine that ran the benchmark.
 #[derive(Debug, Clone)]
 pub struct Machine {
     /// Processor cores, for servers and clients together.
@@ -26,9 +26,9 @@ pub struct Machine {
 /// One load on both sides.
 #[derive(Debug, Clone)]
 pub struct Row {
-    /// What was done.
+    /// The operation.
     pub kind: Kind,
-    /// By how many clients.
+    /// Number of clients.
     pub clients: usize,
     /// Every measurement of etcd, in order of time.
     pub etcd: Vec<Sample>,
@@ -64,17 +64,17 @@ impl Times {
 /// A whole run.
 #[derive(Debug, Clone)]
 pub struct Report {
-    /// Where.
+    /// The machine.
     pub machine: Machine,
-    /// Keys, and peers.
+    /// Number of etcd keys, and of peers.
     pub keys: usize,
     /// Measurements per side and load.
     pub rounds: u32,
-    /// How long before a measurement counts.
+    /// Warm-up time before each measurement.
     pub warmup: Duration,
-    /// How long it counts.
+    /// Duration of each measurement.
     pub window: Duration,
-    /// What was measured.
+    /// The results of each load.
     pub rows: Vec<Row>,
     /// The cargo profile of the measured programs.
     pub profile: String,
@@ -85,7 +85,7 @@ pub struct Report {
 }
 
 impl Report {
-    /// Whether any call failed.
+    /// Returns the number of failed calls.
     pub fn errors(&self) -> u64 {
         self.rows
             .iter()
@@ -155,10 +155,10 @@ impl Report {
         text
     }
 
-    /// Puts the tables into the document at `path`, in place of the last ones.
+    /// Replaces the tables in the document at `path`.
     ///
     /// # Errors
-    /// Where the document cannot be read or written, or has no place for them.
+    /// The document cannot be read or written, or lacks the markers.
     pub fn write(&self, path: &Path) -> Result<()> {
         let failed = |error| Error::File {
             path: path.to_owned(),
@@ -166,7 +166,7 @@ impl Report {
         };
         let document = std::fs::read_to_string(path).map_err(failed)?;
         let written = placed(&document, &self.markdown())
-            .ok_or_else(|| Error::Worthless(format!("{} has no lines\n{BEGIN}\n{END}", path.display())))?;
+            .ok_or_else(|| Error::Invalid(format!("{} has no lines\n{BEGIN}\n{END}", path.display())))?;
         std::fs::write(path, written).map_err(failed)
     }
 }
@@ -249,7 +249,7 @@ fn shown(value: Option<f64>, digits: usize) -> String {
     value.map_or_else(|| "–".to_owned(), |value| format!("{value:.digits$}"))
 }
 
-/// The middle; the mean of both where there are two.
+/// Returns the median. For an even count, it is the mean of the two middle values.
 fn median(values: impl Iterator<Item = f64>) -> Option<f64> {
     let mut sorted: Vec<f64> = values.collect();
     sorted.sort_unstable_by(f64::total_cmp);

@@ -1,4 +1,4 @@
-//! What a request costs the server over HTTP/2 and over HTTP/3: one REST read, with everything else equal.
+//! Compares the server's cost per request over HTTP/2 and HTTP/3, using the same REST read.
 
 use std::{
     fmt::Write as _,
@@ -28,48 +28,48 @@ use crate::{Error, Result, mesh::Mesh, usage::Usage};
 /// Clients that share one connection.
 const CLIENTS_PER_CONNECTION: usize = 16;
 
-/// How long a measurement runs before it counts.
+/// Warm-up time before each measurement.
 const WARMUP: Duration = Duration::from_secs(1);
 
-/// What to measure.
+/// The parameters of the measurement.
 #[derive(Debug, Clone, Copy)]
 pub struct Plan {
-    /// Clients, each of which asks again when it is answered.
+    /// Number of closed-loop clients.
     pub clients: usize,
-    /// Measurements of each.
+    /// Number of measurements of each transport.
     pub rounds: u32,
-    /// How long one counts.
+    /// Duration of each measurement.
     pub window: Duration,
 }
 
-/// What came of one round of one transport.
+/// The result of one round of one transport.
 #[derive(Debug, Clone, Copy)]
 struct Sample {
     per_second: f64,
     cpu_us: f64,
 }
 
-/// An open connection over either; clones share it.
+/// An open connection over either transport. Clones share it.
 #[derive(Clone)]
 enum Link {
     H2(http2::SendRequest<Empty<Bytes>>),
     H3(api_quic::Client),
 }
 
-struct To {
+struct Server {
     tls: Arc<ClientConfig>,
     address: SocketAddr,
     token: String,
     pid: u32,
 }
 
-/// Starts a mesh and measures both in turns. Answers a table.
+/// Starts a mesh and measures both transports alternately. Returns a table.
 ///
 /// # Errors
-/// Where the mesh does not start, or a request fails.
-pub fn run(plan: Plan, mut say: impl FnMut(&str)) -> Result<String> {
+/// The mesh does not start, or a request fails.
+pub fn run(plan: Plan, mut progress: impl FnMut(&str)) -> Result<String> {
     let mesh = Mesh::start()?;
-    let runtime = tokio::runtime::Runtime::new().map_err(|error| worthless("a runtime", &error))?;
+    let runtime = tokio::runtime::Runtime::new().map_err(|error| invalid("a runtime", &error))?;
     runtime.block_on(async {
         mesh.register(1).await?;
         let to = to(&mesh)?;
@@ -78,7 +78,7 @@ pub fn run(plan: Plan, mut say: impl FnMut(&str)) -> Result<String> {
             for (over_h3, samples) in [false, true].into_iter().zip(&mut samples) {
                 let sample = measure(&to, over_h3, plan).await?;
                 let name = name(over_h3);
-                say(&format!(
+                progress(&format!(
                     "round {round}: {name}: {:.0}/s, {:.1} µs",
                     sample.per_second, sample.cpu_us
                 ));
@@ -106,7 +106,7 @@ fn table(plan: Plan, samples: [Vec<Sample>; 2]) -> String {
         plan.window.as_secs()
     );
     for (over_h3, sample) in [(false, h2), (true, h3)] {
-        // Writing to a text cannot fail.
+        // Writing to a `String` cannot fail.
         let _ = writeln!(
             text,
             "| {} | {:.0} | {:.1} |",
@@ -125,41 +125,41 @@ fn median(values: impl Iterator<Item = f64>) -> f64 {
     values.get(values.len() / 2).copied().unwrap_or_default()
 }
 
-fn to(mesh: &Mesh) -> Result<To> {
+fn to(mesh: &Mesh) -> Result<Server> {
     let info = mesh.processes().info();
     let node = info.clusters.iter().flat_map(|cluster| &cluster.nodes).next();
-    let node = node.ok_or_else(|| Error::Worthless("there is no node".to_owned()))?;
+    let node = node.ok_or_else(|| Error::Invalid("there is no node".to_owned()))?;
     let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_file_iter(&info.ca).map_err(|error| worthless("the CA", &error))? {
-        let certificate = certificate.map_err(|error| worthless("the CA", &error))?;
-        roots.add(certificate).map_err(|error| worthless("the CA", &error))?;
+    for certificate in CertificateDer::pem_file_iter(&info.ca).map_err(|error| invalid("the CA", &error))? {
+        let certificate = certificate.map_err(|error| invalid("the CA", &error))?;
+        roots.add(certificate).map_err(|error| invalid("the CA", &error))?;
     }
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let tls = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
-        .map_err(|error| worthless("TLS", &error))?
+        .map_err(|error| invalid("TLS", &error))?
         .with_root_certificates(roots)
         .with_no_client_auth();
     let address = node.api.trim_start_matches("https://").parse();
-    Ok(To {
+    Ok(Server {
         tls: Arc::new(tls),
-        address: address.map_err(|error| worthless("the node's address", &error))?,
+        address: address.map_err(|error| invalid("the node's address", &error))?,
         token: info.tokens.by_name()["read"].to_owned(),
         pid: node.pid,
     })
 }
 
-fn worthless(what: &str, why: &dyn std::fmt::Display) -> Error {
-    Error::Worthless(format!("{what}: {why}"))
+fn invalid(what: &str, why: &dyn std::fmt::Display) -> Error {
+    Error::Invalid(format!("{what}: {why}"))
 }
 
-async fn measure(to: &To, over_h3: bool, plan: Plan) -> Result<Sample> {
+async fn measure(to: &Server, over_h3: bool, plan: Plan) -> Result<Sample> {
     let mut links = Vec::new();
     for _ in 0..plan.clients.div_ceil(CLIENTS_PER_CONNECTION) {
         links.push(open(to, over_h3).await?);
     }
     let answered = Arc::new(AtomicU64::new(0));
-    // Stops them when it is dropped.
+    // Dropping the set stops the clients.
     let mut clients = tokio::task::JoinSet::new();
     for (_, link) in (0..plan.clients).zip(links.iter().cycle()) {
         let request = request(to)?;
@@ -186,42 +186,42 @@ async fn measure(to: &To, over_h3: bool, plan: Plan) -> Result<Sample> {
     })
 }
 
-fn request(to: &To) -> Result<Request<()>> {
+fn request(to: &Server) -> Result<Request<()>> {
     let request = Request::get(format!("https://{}/meshkit/peers/{}", to.address, crate::mesh::id(0)));
     let request = request
         .header("authorization", format!("Bearer {}", to.token))
         .header("mesh-consistency", "local");
-    request.body(()).map_err(|error| worthless("a request", &error))
+    request.body(()).map_err(|error| invalid("a request", &error))
 }
 
-async fn open(to: &To, over_h3: bool) -> Result<Link> {
+async fn open(to: &Server, over_h3: bool) -> Result<Link> {
     let host = to.address.ip().to_string();
     if over_h3 {
-        let failed = |error: api_quic::Error| worthless("QUIC", &error);
+        let failed = |error: api_quic::Error| invalid("QUIC", &error);
         let config = config::client(&to.tls, &config::Transport::default()).map_err(failed)?;
-        let endpoint = config::client_endpoint(to.address).map_err(|error| worthless("a socket", &error))?;
+        let endpoint = config::client_endpoint(to.address).map_err(|error| invalid("a socket", &error))?;
         let connecting = endpoint.connect_with(config, to.address, &host);
-        let quic = connecting.map_err(|error| worthless("QUIC", &error))?.await;
-        let quic = quic.map_err(|error| worthless("QUIC", &error))?;
+        let quic = connecting.map_err(|error| invalid("QUIC", &error))?.await;
+        let quic = quic.map_err(|error| invalid("QUIC", &error))?;
         return Ok(Link::H3(api_quic::Client::new(quic).await.map_err(failed)?));
     }
     let mut tls = ClientConfig::clone(&to.tls);
     tls.alpn_protocols = vec![b"h2".to_vec()];
     let stream = TcpStream::connect(to.address)
         .await
-        .map_err(|error| worthless("TCP", &error))?;
-    stream.set_nodelay(true).map_err(|error| worthless("TCP", &error))?;
-    let name = ServerName::try_from(host).map_err(|error| worthless("TLS", &error))?;
+        .map_err(|error| invalid("TCP", &error))?;
+    stream.set_nodelay(true).map_err(|error| invalid("TCP", &error))?;
+    let name = ServerName::try_from(host).map_err(|error| invalid("TLS", &error))?;
     let stream = TlsConnector::from(Arc::new(tls)).connect(name, stream).await;
-    let stream = TokioIo::new(stream.map_err(|error| worthless("TLS", &error))?);
+    let stream = TokioIo::new(stream.map_err(|error| invalid("TLS", &error))?);
     let (send, connection) = http2::handshake(TokioExecutor::new(), stream)
         .await
-        .map_err(|error| worthless("HTTP/2", &error))?;
+        .map_err(|error| invalid("HTTP/2", &error))?;
     tokio::spawn(connection);
     Ok(Link::H2(send))
 }
 
-/// Asks without pause. Ends only where a request fails.
+/// Sends requests without pause. Returns only if one fails.
 async fn client(mut link: Link, request: Request<()>, answered: Arc<AtomicU64>) -> Error {
     loop {
         let request = request.clone().map(|()| Empty::<Bytes>::new());
@@ -253,8 +253,8 @@ async fn client(mut link: Link, request: Request<()>, answered: Arc<AtomicU64>) 
         };
         match answer {
             Ok(status) if status.is_success() => answered.fetch_add(1, Ordering::Relaxed),
-            Ok(status) => return Error::Worthless(format!("a request was answered {status}")),
-            Err(why) => return Error::Worthless(format!("a request failed: {why}")),
+            Ok(status) => return Error::Invalid(format!("a request returned {status}")),
+            Err(why) => return Error::Invalid(format!("a request failed: {why}")),
         };
     }
 }

@@ -1,4 +1,4 @@
-//! What processes have used, as Linux counts it in `/proc`; and what the disk can do.
+//! Resource usage of processes, from `/proc`, and the disk's sync rate.
 
 use std::{
     fs::OpenOptions,
@@ -22,10 +22,10 @@ pub fn profile() -> Result<String> {
     Ok(folder.map_or_else(|| "unknown".to_owned(), |name| name.to_string_lossy().into_owned()))
 }
 
-/// How often in a second 4 KiB can be appended to a file in `directory` and synced.
+/// Measures the number of synced 4 KiB appends per second to a file in `directory`.
 ///
 /// # Errors
-/// Where the file cannot be written.
+/// The file cannot be written.
 pub fn syncs_per_second(directory: &Path) -> Result<f64> {
     let path = directory.join("sync-probe");
     let failed = |error| Error::File {

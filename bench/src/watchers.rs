@@ -1,7 +1,7 @@
-//! Thousands of watchers on one server: how soon a change is at all of them, and what each costs in memory.
+//! Thousands of watchers on one server: the delivery latency of a change, and the memory per watcher.
 //!
-//! Both sides have the same shape: connections that carry many streams each, one watch on a stream, one key that is
-//! watched. The client is on the same machine and takes its share of it.
+//! Both sides have the same setup: many streams per connection, one watch per stream, and one watched key. The client
+//! runs on the same machine and competes for it.
 
 use std::{
     sync::{
@@ -27,52 +27,52 @@ use crate::{
     usage::Usage,
 };
 
-/// How long all watchers may take to be told.
-const TOLD_WITHIN: Duration = Duration::from_secs(30);
-/// How long things settle before memory is looked at.
+/// Timeout for a change to reach all watchers.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
+/// Settling time before memory is measured.
 const SETTLE: Duration = Duration::from_secs(5);
-/// Streams that are being opened at once.
+/// Number of streams opened concurrently.
 const OPENING: usize = 50;
 
-/// What is measured.
+/// The parameters of the measurement.
 #[derive(Debug, Clone, Copy)]
 pub struct Plan {
     /// Connections with gRPC watches.
     pub connections: usize,
-    /// Connections with server-sent events; the mesh alone has those.
+    /// Connections with server-sent events, which only the mesh has.
     pub event_connections: usize,
     /// Watches on each connection.
     pub streams: usize,
     /// Changes that are timed.
     pub events: usize,
-    /// Whether etcd is measured beside it.
+    /// If true, etcd is measured too.
     pub etcd: bool,
 }
 
-/// What one group of watchers took.
+/// The results of one group of watchers.
 struct Row {
     name: String,
     watchers: usize,
-    /// From sending the change to each watcher's reading it, of all events and watchers, sorted.
+    /// The delivery latency of every event at every watcher, sorted.
     each: Vec<Duration>,
-    /// The same until the last of them has it.
+    /// For each event, the latency until the last watcher received it.
     all: Vec<Duration>,
     bytes_per_watcher: u64,
 }
 
-/// When each watcher was told last.
-struct Board {
+/// The time at which each watcher last received an event.
+struct Deliveries {
     began: Instant,
     /// Microseconds since `began`, by watcher.
-    told: Vec<AtomicU64>,
+    received: Vec<AtomicU64>,
     count: AtomicUsize,
 }
 
-impl Board {
+impl Deliveries {
     fn new(watchers: usize) -> Arc<Self> {
         Arc::new(Self {
             began: Instant::now(),
-            told: (0..watchers).map(|_| AtomicU64::new(0)).collect(),
+            received: (0..watchers).map(|_| AtomicU64::new(0)).collect(),
             count: AtomicUsize::new(0),
         })
     }
@@ -81,38 +81,38 @@ impl Board {
         u64::try_from(self.began.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
 
-    fn tell(&self, watcher: usize) {
-        if let Some(told) = self.told.get(watcher) {
-            told.store(self.now(), Ordering::Relaxed);
+    fn record(&self, watcher: usize) {
+        if let Some(received) = self.received.get(watcher) {
+            received.store(self.now(), Ordering::Relaxed);
         }
         self.count.fetch_add(1, Ordering::Release);
     }
 }
 
-/// Runs it; answers a table.
+/// Runs the measurements, and returns a table.
 ///
 /// # Errors
-/// A side does not start, a watch cannot be opened, or a change is not told in time.
-pub fn run(plan: Plan, say: impl Fn(&str)) -> Result<String> {
+/// A side does not start, a watch cannot be opened, or a change is not delivered in time.
+pub fn run(plan: Plan, progress: impl Fn(&str)) -> Result<String> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
         .build()
-        .map_err(|error| Error::Worthless(format!("a runtime: {error}")))?;
+        .map_err(|error| Error::Invalid(format!("a runtime: {error}")))?;
     runtime.block_on(async {
         let mesh = Mesh::start_with(Options::default())?;
-        let mut rows = measure_mesh(plan, &mesh, &say).await?;
+        let mut rows = measure_mesh(plan, &mesh, &progress).await?;
         if plan.etcd {
-            rows.push(measure_etcd(plan, &mesh, &say).await?);
+            rows.push(measure_etcd(plan, &mesh, &progress).await?);
         }
         Ok(table(&rows))
     })
 }
 
-async fn measure_mesh(plan: Plan, mesh: &Mesh, say: &impl Fn(&str)) -> Result<Vec<Row>> {
+async fn measure_mesh(plan: Plan, mesh: &Mesh, progress: &impl Fn(&str)) -> Result<Vec<Row>> {
     mesh.register(1).await?;
     let (tls, leader) = mesh.leader().await?;
-    // At another node than the one that commits.
+    // Watch at a follower.
     let (endpoint, pid) = follower(mesh, &leader)?;
     let bearer = format!("Bearer {}", mesh.processes().info().tokens.observe);
     let (target, write) = (mesh.target()?, Link::open(&tls, &leader).await?);
@@ -122,18 +122,18 @@ async fn measure_mesh(plan: Plan, mesh: &Mesh, say: &impl Fn(&str)) -> Result<Ve
         if watchers == 0 {
             continue;
         }
-        say(&format!("{watchers} watchers of the mesh, {form:?}"));
-        let board = Board::new(watchers);
+        progress(&format!("{watchers} watchers of the mesh, {form:?}"));
+        let deliveries = Deliveries::new(watchers);
         let before = Usage::of(&[pid])?.rss_bytes;
         let opened = open_all(plan.streams, connections, &tls, &endpoint, |link, watcher| {
-            form.open(link, bearer.clone(), watcher, Arc::clone(&board))
+            form.open(link, bearer.clone(), watcher, Arc::clone(&deliveries))
         });
         let tasks = opened.await?;
         let put = |round: usize| {
             let (target, write) = (&target, &write);
             async move { target.put(write, 0, format!("{round}")).await }
         };
-        rows.push(timed(format!("mesh, {form:?}"), plan, &board, before, pid, put).await?);
+        rows.push(timed(format!("mesh, {form:?}"), plan, &deliveries, before, pid, put).await?);
         tasks.into_iter().for_each(|task| task.abort());
     }
     Ok(rows)
@@ -146,24 +146,24 @@ fn follower(mesh: &Mesh, leader: &Endpoint) -> Result<(Endpoint, u32)> {
             return Ok((endpoint, mesh.processes().node(node)?.pid));
         }
     }
-    Err(Error::Worthless("the mesh has no follower".to_owned()))
+    Err(Error::Invalid("the mesh has no follower".to_owned()))
 }
 
-async fn measure_etcd(plan: Plan, mesh: &Mesh, say: &impl Fn(&str)) -> Result<Row> {
+async fn measure_etcd(plan: Plan, mesh: &Mesh, progress: &impl Fn(&str)) -> Result<Row> {
     let watchers = plan.connections * plan.streams;
-    say(&format!("{watchers} watchers of etcd"));
-    // The mesh's directory is etcd's too, so that both are on one disk. The mesh is idle by now.
+    progress(&format!("{watchers} watchers of etcd"));
+    // etcd uses the mesh's scratch directory, so that both are on one disk. The mesh is idle by now.
     let processes = mesh.processes();
     let cluster = etcd::Cluster::start(processes.programs(), &processes.scratch().join("etcd")).await?;
     let (tls, leader) = cluster.leader().await?;
     let (endpoint, pid) = cluster
         .follower()
         .await
-        .ok_or_else(|| Error::Worthless("etcd has no follower".to_owned()))?;
-    let board = Board::new(watchers);
+        .ok_or_else(|| Error::Invalid("etcd has no follower".to_owned()))?;
+    let deliveries = Deliveries::new(watchers);
     let before = Usage::of(&[pid])?.rss_bytes;
     let opened = open_all(plan.streams, plan.connections, &tls, &endpoint, |link, watcher| {
-        etcd_watch(link, watcher, Arc::clone(&board))
+        etcd_watch(link, watcher, Arc::clone(&deliveries))
     });
     let tasks = opened.await?;
     let write = Link::open(&tls, &leader).await?;
@@ -171,7 +171,7 @@ async fn measure_etcd(plan: Plan, mesh: &Mesh, say: &impl Fn(&str)) -> Result<Ro
         let write = &write;
         async move { etcd::Etcd.put(write, 0, format!("{round}")).await }
     };
-    let row = timed("etcd, gRPC".to_owned(), plan, &board, before, pid, put).await?;
+    let row = timed("etcd, gRPC".to_owned(), plan, &deliveries, before, pid, put).await?;
     tasks.into_iter().for_each(|task| task.abort());
     Ok(row)
 }
@@ -200,41 +200,41 @@ async fn open_all<F: Future<Output = Result<Task>>>(
 async fn timed<F: Future<Output = std::result::Result<(), tonic::Status>>>(
     name: String,
     plan: Plan,
-    board: &Board,
+    deliveries: &Deliveries,
     before: u64,
     pid: u32,
     put: impl Fn(usize) -> F,
 ) -> Result<Row> {
     tokio::time::sleep(SETTLE).await;
     let after = Usage::of(&[pid])?.rss_bytes;
-    let watchers = board.told.len();
+    let watchers = deliveries.received.len();
     let (mut each, mut all) = (Vec::new(), Vec::new());
     for round in 0..=plan.events {
-        // Anywhere within the second in which progress is told.
+        // Vary the offset within the one-second interval of progress messages.
         tokio::time::sleep(Duration::from_millis(700 + 37 * (round as u64 % 16))).await;
-        board.count.store(0, Ordering::Release);
-        let sent = board.now();
+        deliveries.count.store(0, Ordering::Release);
+        let sent = deliveries.now();
         put(round)
             .await
-            .map_err(|status| Error::Worthless(format!("a change was refused: {status}")))?;
-        let deadline = Instant::now() + TOLD_WITHIN;
-        while board.count.load(Ordering::Acquire) < watchers {
+            .map_err(|status| Error::Invalid(format!("a change was refused: {status}")))?;
+        let deadline = Instant::now() + DELIVERY_TIMEOUT;
+        while deliveries.count.load(Ordering::Acquire) < watchers {
             if Instant::now() > deadline {
-                let told = board.count.load(Ordering::Acquire);
-                return Err(Error::Worthless(format!(
-                    "{name}: {told} of {watchers} watchers were told"
+                let received = deliveries.count.load(Ordering::Acquire);
+                return Err(Error::Invalid(format!(
+                    "{name}: {received} of {watchers} watchers received the change"
                 )));
             }
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        // The first one warms up.
+        // The first round is a warm-up.
         if round == 0 {
             continue;
         }
-        let took: Vec<u64> = board
-            .told
+        let took: Vec<u64> = deliveries
+            .received
             .iter()
-            .map(|told| told.load(Ordering::Relaxed).saturating_sub(sent))
+            .map(|received| received.load(Ordering::Relaxed).saturating_sub(sent))
             .collect();
         all.push(Duration::from_micros(took.iter().copied().max().unwrap_or(0)));
         each.extend(took.into_iter().map(Duration::from_micros));
@@ -250,26 +250,26 @@ async fn timed<F: Future<Output = std::result::Result<(), tonic::Status>>>(
     })
 }
 
-/// How the mesh is watched.
+/// The protocol of the watches on the mesh.
 #[derive(Debug, Clone, Copy)]
 enum Form {
     Grpc,
     Events,
 }
 
-/// As much of a message as has to be seen: `unit`, whatever is in it.
+/// A watch message, decoded only far enough to detect `begun` and `unit`.
 #[derive(Clone, PartialEq, prost::Message)]
-struct Seen {
+struct WatchEnvelope {
     #[prost(bytes = "bytes", optional, tag = "1")]
     begun: Option<Bytes>,
     #[prost(bytes = "bytes", optional, tag = "3")]
     unit: Option<Bytes>,
 }
 
-proto::wire! { Seen }
+proto::wire! { WatchEnvelope }
 
 impl Form {
-    async fn open(self, link: Link, bearer: String, watcher: usize, board: Arc<Board>) -> Result<Task> {
+    async fn open(self, link: Link, bearer: String, watcher: usize, deliveries: Arc<Deliveries>) -> Result<Task> {
         match self {
             Self::Grpc => {
                 let request = proto::v1::WatchPeersRequest {
@@ -281,13 +281,13 @@ impl Form {
                     request.metadata_mut().insert("authorization", bearer);
                 }
                 let path = "/meshkit.v1.WatchService/WatchPeers";
-                let mut messages = link.streaming::<_, Seen>(path, request).await.map_err(refused)?;
-                // The watch is there once it says that it has begun.
+                let mut messages = link.streaming::<_, WatchEnvelope>(path, request).await.map_err(refused)?;
+                // The watch is established once its `begun` message arrives.
                 messages.message().await.map_err(refused)?;
                 Ok(tokio::spawn(async move {
                     while let Ok(Some(message)) = messages.message().await {
                         if message.unit.is_some() {
-                            board.tell(watcher);
+                            deliveries.record(watcher);
                         }
                     }
                 }))
@@ -297,10 +297,10 @@ impl Form {
                 let response = link.get(&path, &bearer).await.map_err(refused)?;
                 let mut body = response.into_body();
                 Ok(tokio::spawn(async move {
-                    // An event is far smaller than a frame, and comes in one.
+                    // An event is far smaller than a frame, so it arrives in one.
                     while let Some(Ok(frame)) = body.frame().await {
                         if frame.data_ref().is_some_and(|data| data.starts_with(b"event: unit")) {
-                            board.tell(watcher);
+                            deliveries.record(watcher);
                         }
                     }
                 }))
@@ -309,7 +309,7 @@ impl Form {
     }
 }
 
-async fn etcd_watch(link: Link, watcher: usize, board: Arc<Board>) -> Result<Task> {
+async fn etcd_watch(link: Link, watcher: usize, deliveries: Arc<Deliveries>) -> Result<Task> {
     let create = etcd_messages::WatchCreateRequest {
         key: etcd::name(0),
         progress_notify: true,
@@ -317,23 +317,23 @@ async fn etcd_watch(link: Link, watcher: usize, board: Arc<Board>) -> Result<Tas
     let request = etcd_messages::WatchRequest {
         create_request: Some(create),
     };
-    // A stream of requests that stays open, as etcd's own clients have it.
+    // Keep the request stream open, as etcd's own clients do.
     let requests = futures::stream::iter([request]).chain(futures::stream::pending());
     let path = "/etcdserverpb.Watch/Watch";
-    let opening = link.both_ways::<_, etcd_messages::WatchResponse>(path, Request::new(requests));
+    let opening = link.bidirectional::<_, etcd_messages::WatchResponse>(path, Request::new(requests));
     let mut messages = opening.await.map_err(refused)?;
     messages.message().await.map_err(refused)?;
     Ok(tokio::spawn(async move {
         while let Ok(Some(message)) = messages.message().await {
             if !message.events.is_empty() {
-                board.tell(watcher);
+                deliveries.record(watcher);
             }
         }
     }))
 }
 
 fn refused(status: tonic::Status) -> Error {
-    Error::Worthless(format!("a watch could not be opened: {status}"))
+    Error::Invalid(format!("a watch could not be opened: {status}"))
 }
 
 fn table(rows: &[Row]) -> String {

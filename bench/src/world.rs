@@ -81,7 +81,7 @@ impl World {
 }
 
 fn refused(why: impl ToString) -> Error {
-    Error::Worthless(format!("the state refused: {}", why.to_string()))
+    Error::Invalid(format!("the state refused: {}", why.to_string()))
 }
 
 fn init() -> Result<Command> {

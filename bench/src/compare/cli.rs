@@ -66,5 +66,5 @@ fn time(command: &mut Command) -> Result<Duration> {
         Ok(output) => format!("{}: {}", output.status, String::from_utf8_lossy(&output.stderr)),
         Err(error) => error.to_string(),
     };
-    Err(Error::Worthless(format!("cannot time {command:?}: {reason}")))
+    Err(Error::Invalid(format!("cannot time {command:?}: {reason}")))
 }

@@ -1,5 +1,5 @@
-//! The few messages of etcd's v3 API that the load needs, with the field numbers of its published contract. Fields
-//! that are not read are left out: protobuf skips them.
+//! The messages of etcd's v3 API that the load needs, with their published field numbers. Unused fields are omitted,
+//! because protobuf skips them.
 
 proto::wire! {
     PutRequest, PutResponse, RangeRequest, RangeResponse, StatusRequest, StatusResponse, WatchRequest, WatchResponse
@@ -16,29 +16,29 @@ pub struct PutRequest {
     pub value: bytes::Bytes,
 }
 
-/// A key was set.
+/// The response to a put.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct PutResponse {
-    /// Who answered, and when.
+    /// The response header.
     #[prost(message, optional, tag = "1")]
     pub header: Option<ResponseHeader>,
 }
 
-/// Gets keys; linearizable unless it says otherwise, which this never does.
+/// Gets keys. The read is linearizable, because the field `serializable` is never set.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct RangeRequest {
     /// The key, or the first of several.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: bytes::Bytes,
-    /// The first that is not asked for any more; empty for one key.
+    /// The exclusive end of the range; empty for a single key.
     #[prost(bytes = "bytes", tag = "2")]
     pub range_end: bytes::Bytes,
 }
 
-/// The keys that were asked for.
+/// The response to a range request.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct RangeResponse {
-    /// Who answered, and when.
+    /// The response header.
     #[prost(message, optional, tag = "1")]
     pub header: Option<ResponseHeader>,
     /// Keys with their values.
@@ -57,10 +57,10 @@ pub struct KeyValue {
     pub value: bytes::Bytes,
 }
 
-/// Beside every answer.
+/// The header of every response.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ResponseHeader {
-    /// The member that answered.
+    /// The member that responded.
     #[prost(uint64, tag = "2")]
     pub member_id: u64,
     /// The store's revision.
@@ -68,39 +68,39 @@ pub struct ResponseHeader {
     pub revision: i64,
 }
 
-/// Asks a member how it is.
+/// Requests a member's status.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct StatusRequest {}
 
-/// How a member is.
+/// A member's status.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct StatusResponse {
-    /// Who answered.
+    /// The response header.
     #[prost(message, optional, tag = "1")]
     pub header: Option<ResponseHeader>,
     /// The program's version.
     #[prost(string, tag = "2")]
     pub version: String,
-    /// The member that leads; 0 where none does.
+    /// The leader's member id, or 0 if there is no leader.
     #[prost(uint64, tag = "4")]
     pub leader: u64,
 }
 
-/// Begins a watch. The other members of its set are left out.
+/// Starts a watch. The other variants of the `oneof` are omitted.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct WatchRequest {
-    /// What to watch.
+    /// The watch to create.
     #[prost(message, optional, tag = "1")]
     pub create_request: Option<WatchCreateRequest>,
 }
 
-/// What to watch.
+/// The parameters of a new watch.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct WatchCreateRequest {
     /// The key.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: bytes::Bytes,
-    /// Whether to be told now and then that nothing happened.
+    /// Requests periodic progress notifications.
     #[prost(bool, tag = "4")]
     pub progress_notify: bool,
 }
@@ -108,10 +108,10 @@ pub struct WatchCreateRequest {
 /// One message of a watch.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct WatchResponse {
-    /// Whether it says that the watch has begun.
+    /// True if this message confirms that the watch was created.
     #[prost(bool, tag = "3")]
     pub created: bool,
-    /// What happened; not looked into.
+    /// The events, which are not decoded.
     #[prost(bytes = "bytes", repeated, tag = "11")]
     pub events: Vec<bytes::Bytes>,
 }

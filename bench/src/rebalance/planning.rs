@@ -99,7 +99,7 @@ impl Scenario {
         let moves = plan(mesh, loads, &request).moves.len();
         let time = start.elapsed();
         if (moves == 0) != (self == Self::NothingFits) {
-            return Err(Error::Worthless(format!(
+            return Err(Error::Invalid(format!(
                 "the plan for \"{}\" has {moves} moves",
                 self.name()
             )));

@@ -80,7 +80,7 @@ async fn plan_repeatedly(mesh: &Mesh, pause: Option<Duration>, duration: Duratio
             error: Box::new(error),
         })?;
         if plan.moves.is_empty() {
-            return Err(Error::Worthless("a plan for empty peers has no moves".to_owned()));
+            return Err(Error::Invalid("a plan for empty peers has no moves".to_owned()));
         }
         times.push(start.elapsed());
         tokio::time::sleep(pause).await;

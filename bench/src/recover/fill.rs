@@ -1,4 +1,4 @@
-//! Filling a mesh and etcd, as fast as they take it.
+//! Fills a mesh and etcd as fast as possible.
 
 use std::sync::Arc;
 
@@ -7,11 +7,11 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use super::Plan;
 use crate::{Error, Result, etcd, link::Link, load::Target, mesh::Mesh};
 
-/// Writes under way at once, and the connections that they share.
+/// Number of concurrent writes, and of the connections that they share.
 const WIDTH: usize = 256;
 const LINKS: usize = 16;
 
-/// Registers the peers of a plan, and patches them in turns until there are as many entries as it says.
+/// Registers the plan's peers, and patches them in turn until the plan's number of entries is reached.
 pub(super) async fn mesh(mesh: &Mesh, plan: Plan) -> Result<()> {
     mesh.limit_peers(plan.peers).await?;
     mesh.register(plan.peers).await?;
@@ -21,7 +21,7 @@ pub(super) async fn mesh(mesh: &Mesh, plan: Plan) -> Result<()> {
     fill(&mesh.target()?, &links, plan.peers, patches).await
 }
 
-/// Starts etcd beside a mesh, and puts as many keys into it as a plan has peers and entries.
+/// Starts etcd next to a mesh, and writes one key for each of the plan's peers and entries.
 pub(super) async fn etcd(mesh: &Mesh, plan: Plan) -> Result<etcd::Cluster> {
     let directory = mesh.processes().scratch().join("etcd");
     let cluster = etcd::Cluster::start(mesh.processes().programs(), &directory).await?;

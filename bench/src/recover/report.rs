@@ -1,4 +1,4 @@
-//! What was measured, as a table for people.
+//! The results of `recover`, as a table.
 
 use std::time::Duration;
 
@@ -7,26 +7,26 @@ use super::Plan;
 /// Memory of three servers together, in bytes.
 #[derive(Debug, Clone, Copy)]
 pub struct Memory {
-    /// Right after the last write was answered.
+    /// Right after the last write was acknowledged.
     pub loaded: u64,
-    /// After a rest.
+    /// After an idle period.
     pub rested: u64,
 }
 
-/// How a node that was wiped came back while writes went on.
+/// The rebuild of a wiped node under write load.
 #[derive(Debug, Clone, Copy)]
 pub struct Rebuilt {
-    /// From the start of the process until it has a vote and what the others had then.
+    /// Time from the process start until it has a vote and has caught up.
     pub took: Duration,
     /// Writes per second before.
     pub before: f64,
-    /// Writes per second from the start of the process until it was back.
+    /// Writes per second during the rebuild.
     pub meanwhile: f64,
     /// Writes that failed.
     pub errors: u64,
 }
 
-/// What came of a plan; what was not part of it is absent.
+/// The results of a run. Parts that were not measured are `None`.
 #[derive(Debug, Clone)]
 pub struct Report {
     pub(super) plan: Plan,
@@ -51,7 +51,7 @@ impl Report {
         }
     }
 
-    /// As a table.
+    /// Returns the results as a table.
     #[must_use]
     #[expect(clippy::cast_precision_loss, reason = "for people")]
     pub fn markdown(&self) -> String {
@@ -79,7 +79,7 @@ impl Report {
             }
         }
         if let Some(took) = self.restart {
-            line("restart, what it knows being flushed: ready after", seconds(took));
+            line("restart with flushed state: ready after", seconds(took));
         }
         if let Some(took) = self.replay {
             line("restart, every entry replayed from the log: ready after", seconds(took));

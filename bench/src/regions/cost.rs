@@ -98,7 +98,7 @@ fn write_for(writers: &Writers, rate: Option<u32>, window: Duration) -> Result<(
         writes.failures.first(),
     ) {
         (Some(head), None) => Ok((writes.acks.len() as f64, head)),
-        (_, failure) => Err(Error::Worthless(format!("cannot measure: writes failed: {failure:?}"))),
+        (_, failure) => Err(Error::Invalid(format!("cannot measure: writes failed: {failure:?}"))),
     }
 }
 

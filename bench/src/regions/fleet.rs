@@ -47,6 +47,6 @@ impl Fleet {
             let restarts = report["starts"].as_u64()?.checked_sub(self.ready["starts"].as_u64()?)?;
             Some((restarts, report["unserved_longest_ms"].as_u64()?))
         };
-        figures().ok_or_else(|| Error::Worthless(format!("cannot read the fleet's report: {report}")))
+        figures().ok_or_else(|| Error::Invalid(format!("cannot read the fleet's report: {report}")))
     }
 }

@@ -145,5 +145,5 @@ fn scrape(mesh: &Regions, region: usize) -> Result<String> {
         Ok::<_, Box<dyn std::error::Error>>(String::from_utf8(response.collect().await?.to_bytes().into())?)
     };
     let page = Handle::current().block_on(async { tokio::time::timeout(METRICS_WITHIN, get).await? });
-    page.map_err(|error| Error::Worthless(format!("cannot read the metrics of {api}: {error}")))
+    page.map_err(|error| Error::Invalid(format!("cannot read the metrics of {api}: {error}")))
 }

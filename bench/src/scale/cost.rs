@@ -69,7 +69,7 @@ pub(super) fn measure(runtime: &Runtime, size: Size, seconds: u64) -> Result<Cos
     let leader = runtime.block_on(mesh.leader())?;
     let writes = runtime.block_on(load::measure(&mesh.target()?, &leader, &mesh.pids(), plan))?;
     let follower = runtime.block_on(recover::follower(&mesh))?;
-    let restart_time = recover::come_back(runtime, &mut mesh, follower, false)?;
+    let restart_time = recover::restart_and_catch_up(runtime, &mut mesh, follower, false)?;
     Ok(Cost {
         fill_s: fill_time.as_secs_f64(),
         write_cpu_us: writes.cpu_us,

@@ -88,7 +88,7 @@ fn time_lookups(keys: &[String], lookup: impl Fn(&str) -> Option<usize>) -> Resu
     for time in &mut rounds {
         let start = Instant::now();
         if let Some(key) = keys.iter().find(|key| black_box(lookup(black_box(key))).is_none()) {
-            return Err(Error::Worthless(format!("{key} has no owner")));
+            return Err(Error::Invalid(format!("{key} has no owner")));
         }
         *time = start.elapsed().div_f64(keys.len() as f64);
     }
