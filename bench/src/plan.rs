@@ -11,7 +11,7 @@ use statemachine::{
     DrainPeer, Placement, ShapeNamespace,
     load::Loads,
     plan::{
-        avoid::Avoid,
+        avoid::MoveBackoff,
         reconcile,
         shards::{Members, Purpose, layout},
     },
@@ -54,7 +54,7 @@ pub fn run(plan: Plan, progress: impl Fn(&str)) -> Result<String> {
     let mut moves = 0;
     for _ in 0..ROUNDS {
         let round = timed(&mut rounds, || {
-            reconcile::round(&world.state.mesh, START_MS, &Avoid::default(), &Loads::default())
+            reconcile::round(&world.state.mesh, START_MS, &MoveBackoff::default(), &Loads::default())
         });
         let begin = round.moves(&world.state.mesh, BATCH);
         if begin.is_empty() {

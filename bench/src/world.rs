@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use statemachine::{
-    self as sm, Answer, ClusterId, Command, Conditions, CreateNamespace, Entry, InitMesh, MeshId, NamespaceId, NodeId,
+    self as sm, ApplyOutcome, ClusterId, Command, Conditions, CreateNamespace, Entry, InitMesh, MeshId, NamespaceId, NodeId,
     OperationId, Origin, Outcome, PeerId, Proposal, RegisterPeer, Stamp, State, TimelineId,
     record::{Attributes, Namespace, NamespacePolicy, NamespaceSpec, Overrides, PeerSpec, StrategyKind},
 };
@@ -74,7 +74,7 @@ impl World {
         let applied = sm::apply(&mut self.state, &entry);
         let took = start.elapsed();
         match applied.answer {
-            Answer::Recorded(recorded) if matches!(recorded.unit.outcome, Outcome::Applied { .. }) => Ok(took),
+            ApplyOutcome::Recorded(recorded) if matches!(recorded.unit.outcome, Outcome::Applied { .. }) => Ok(took),
             other => Err(refused(format!("{other:?}"))),
         }
     }

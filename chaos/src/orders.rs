@@ -11,7 +11,7 @@ use std::{
 use parking_lot::Mutex;
 use raft::{Consistency, Endpoint, Error, Handle, JoinRequest};
 use statemachine::{
-    Answer, CompactHistory, Conditions, Hash, NodeId, Origin, Outcome, Request, Revision, Stamp, audit, cluster,
+    ApplyOutcome, CompactHistory, Conditions, Hash, NodeId, Origin, Outcome, Request, Revision, Stamp, audit, cluster,
 };
 use tokio::time::{Instant, sleep};
 
@@ -203,7 +203,7 @@ async fn invite(handle: &Handle, node: NodeId, deadline: Instant) -> Ended {
     };
     let committed = handle.propose_cluster(command, deadline).await;
     match committed.map_err(|error| error.to_string())?.answer {
-        Answer::Cluster(cluster::Outcome::Applied | cluster::Outcome::Unchanged) => Ok(Done::Changed),
+        ApplyOutcome::Cluster(cluster::Outcome::Applied | cluster::Outcome::Unchanged) => Ok(Done::Changed),
         other => Err(format!("{other:?}")),
     }
 }

@@ -8,7 +8,7 @@ use std::{io, sync::Arc, time::Duration};
 use raft::{Consistency, Error, Handle};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use statemachine::{
-    Answer, Command, Conditions, Hash, NodeId, Origin, Outcome, PeerId, Recorded, Request, Revision,
+    ApplyOutcome, Command, Conditions, Hash, NodeId, Origin, Outcome, PeerId, Recorded, Request, Revision,
     codec::{self, Format},
     record::{Kind, Peer, Record},
 };
@@ -193,9 +193,9 @@ async fn answer(handle: &Handle, ask: ClientRequest) -> Reply {
     }
 }
 
-fn proposed(answer: Answer) -> Reply {
+fn proposed(answer: ApplyOutcome) -> Reply {
     match answer {
-        Answer::Recorded(recorded) => {
+        ApplyOutcome::Recorded(recorded) => {
             let became = match &recorded.unit.outcome {
                 Outcome::Applied { .. } => CommandOutcome::Applied,
                 Outcome::Rejected(rejection) => CommandOutcome::Rejected(rejection.code().to_owned()),
@@ -205,15 +205,15 @@ fn proposed(answer: Answer) -> Reply {
             };
             Reply::Recorded(recorded.unit.position.revision, recorded.chain, became)
         }
-        Answer::Refused(rejection) => Reply::Failed {
+        ApplyOutcome::Refused(rejection) => Reply::Failed {
             why: rejection.code().to_owned(),
             maybe_applied: false,
         },
-        Answer::AlreadyHere
-        | Answer::ReplicationRefused(_)
-        | Answer::Cluster(_)
-        | Answer::Batch(_)
-        | Answer::Seed(_) => Reply::Failed {
+        ApplyOutcome::AlreadyHere
+        | ApplyOutcome::ReplicationRefused(_)
+        | ApplyOutcome::Cluster(_)
+        | ApplyOutcome::Batch(_)
+        | ApplyOutcome::Seed(_) => Reply::Failed {
             why: "unexpected response type".to_owned(),
             maybe_applied: true,
         },

@@ -7,7 +7,7 @@ use std::time::Duration;
 use raft::{
     Identity,
     engine::{EngineError, memory::Disk},
-    single::{Recovered, Standing},
+    single::{RecoveryRequest, OfflineNode},
 };
 use statemachine::{ClusterId, MeshId, NodeId, Origin, TimelineId};
 
@@ -58,14 +58,14 @@ fn recover(node: NodeId, [log, state]: &[Disk; 2], plant: Option<Plant>) -> Resu
     };
     let context = |doing: &'static str| move |error: EngineError| format!("{doing}: {error}");
     let (log, state) = (log.open(), state.open());
-    let mut standing = Standing::read(&*log, &*state, &own).map_err(context("before recovery"))?;
+    let mut standing = OfflineNode::read(&*log, &*state, &own).map_err(context("before recovery"))?;
     if standing.members.len() < 2 || !standing.members.contains_key(&node) {
         return Ok(None);
     }
     if plant == Some(Plant::GapInLog) {
         standing.leave_gap();
     }
-    let recovered = Recovered {
+    let recovered = RecoveryRequest {
         origin: Origin::default(),
         timeline: TimelineId(3),
         wall_ms: clock::EPOCH_MS,
@@ -73,7 +73,7 @@ fn recover(node: NodeId, [log, state]: &[Disk; 2], plant: Option<Plant>) -> Resu
     standing
         .force_single(&*log, &own, recovered)
         .map_err(context("recovering"))?;
-    let after = Standing::read(&*log, &*state, &own).map_err(context("at the next start"))?;
+    let after = OfflineNode::read(&*log, &*state, &own).map_err(context("at the next start"))?;
     let alone = after.members.keys().eq([&node]);
     let grew = after.last > standing.last;
     (alone && grew).then_some(Some(())).ok_or_else(|| {

@@ -27,7 +27,7 @@ const OFFER_AGAIN_AFTER: Duration = Duration::from_millis(500);
 
 /// A member's measurements from the leader's last checkup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Seen {
+pub struct MemberMeasurement {
     /// The member.
     pub node: NodeId,
     /// Its clock offset from the median of the voters' clocks, in ms. Positive if it is ahead.
@@ -40,7 +40,7 @@ pub struct Seen {
 
 /// The measurements of the last checkup. Empty while this node is not the leader.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct LastCheckup(pub Arc<Mutex<Vec<Seen>>>);
+pub(crate) struct LastCheckup(pub Arc<Mutex<Vec<MemberMeasurement>>>);
 
 /// Examines the cluster while this node leads it.
 pub(crate) struct Checkup {
@@ -88,7 +88,7 @@ impl Checkup {
         *self.last_checkup.0.lock() = answered
             .iter()
             .zip(&clocks)
-            .map(|((node, _, asked), clock)| Seen {
+            .map(|((node, _, asked), clock)| MemberMeasurement {
                 node: *node,
                 offset_ms: clock.offset_ms,
                 uncertainty_ms: clock.uncertainty_ms,

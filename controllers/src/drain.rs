@@ -191,7 +191,7 @@ mod tests {
     use statemachine::{
         BeginMoves, DrainPeer, Hold, HoldShard, PlaceCopies,
         load::Loads,
-        plan::{avoid::Avoid, reconcile},
+        plan::{avoid::MoveBackoff, reconcile},
         record::ShardId,
     };
 
@@ -230,7 +230,7 @@ mod tests {
 
     fn begin_moves(world: &mut World) {
         let (moves, operation) = (
-            reconcile::round(world.mesh(), 0, &Avoid::default(), &Loads::default()).begin,
+            reconcile::round(world.mesh(), 0, &MoveBackoff::default(), &Loads::default()).begin,
             None,
         );
         let begin = BeginMoves { moves, operation };

@@ -13,7 +13,7 @@ use crate::{
     approvals::Approvals,
     bootstrap::Bootstrap,
     checkpoint::{Checkpoint, Schedule},
-    checkup::{Checkup, Seen, LastCheckup},
+    checkup::{Checkup, MemberMeasurement, LastCheckup},
     controller::{Controller, Node, PROPOSAL_TIMEOUT, Pass},
     describe::Describe,
     drain::Drain,
@@ -22,7 +22,7 @@ use crate::{
     loads::LoadTracker,
     namespaces::Namespaces,
     ports::Signer,
-    presence::{Hearing, Presence},
+    presence::{HeartbeatTracker, Presence},
     rebalancer::{Rebalancer, RebalancerHandle},
     refusals::RefusalLog,
     retention::Retention,
@@ -88,7 +88,7 @@ pub struct Running {
 #[derive(Clone)]
 struct SharedState {
     last_checkup: LastCheckup,
-    hearing: Hearing,
+    hearing: HeartbeatTracker,
     rebalancer: RebalancerHandle,
 }
 
@@ -101,13 +101,13 @@ impl Running {
 
     /// Returns a shared handle to the last checkup's measurements. Empty unless this node leads.
     #[must_use]
-    pub fn seen(&self) -> Arc<Mutex<Vec<Seen>>> {
+    pub fn seen(&self) -> Arc<Mutex<Vec<MemberMeasurement>>> {
         self.shared.last_checkup.0.clone()
     }
 
     /// Returns a shared handle to the peer heartbeats that this node receives as leader.
     #[must_use]
-    pub fn hearing(&self) -> Hearing {
+    pub fn hearing(&self) -> HeartbeatTracker {
         self.shared.hearing.clone()
     }
 
@@ -155,7 +155,7 @@ pub fn start(handle: Handle, config: Config) -> Running {
         handle,
         clock: config.clock.clone(),
     };
-    let hearing = Hearing::default();
+    let hearing = HeartbeatTracker::default();
     let tracker = LoadTracker::new(
         node.handle.clone(),
         hearing.clone(),

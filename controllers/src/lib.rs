@@ -30,11 +30,11 @@ mod world;
 
 pub use self::{
     checkpoint::Schedule as CheckpointSchedule,
-    checkup::Seen,
+    checkup::MemberMeasurement,
     driver::{Config, LoopStatus, Running, start},
     loads::{CurrentLoads, LoadTracker},
     ports::{Signed, Signer, SignerError},
-    presence::{Hearing, HeartbeatResponse},
+    presence::{HeartbeatTracker, HeartbeatResponse},
     rebalancer::RebalancerHandle,
     refusals::RefusalLog,
 };

@@ -12,7 +12,7 @@ use statemachine::{
 };
 
 use self::guarded::GuardedEstimator;
-use crate::presence::Hearing;
+use crate::presence::HeartbeatTracker;
 
 /// A state of the mesh, with the loads at exactly that state.
 #[derive(Clone)]
@@ -35,7 +35,7 @@ pub struct CurrentLoads {
 #[derive(Clone)]
 pub struct LoadTracker {
     handle: Handle,
-    hearing: Hearing,
+    hearing: HeartbeatTracker,
     scorers: Arc<Scorers>,
     threads: Threads,
     term: Arc<Mutex<Arc<TermState>>>,
@@ -51,7 +51,7 @@ struct TermState {
 impl LoadTracker {
     /// Creates a tracker without estimates.
     #[must_use]
-    pub fn new(handle: Handle, hearing: Hearing, scorers: Scorers, threads: Threads) -> Self {
+    pub fn new(handle: Handle, hearing: HeartbeatTracker, scorers: Scorers, threads: Threads) -> Self {
         Self {
             handle,
             hearing,
@@ -117,7 +117,7 @@ impl LoadTracker {
         &self.scorers
     }
 
-    pub(crate) fn hearing(&self) -> &Hearing {
+    pub(crate) fn hearing(&self) -> &HeartbeatTracker {
         &self.hearing
     }
 

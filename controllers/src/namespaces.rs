@@ -8,7 +8,7 @@ use statemachine::{
     is_quiet,
     load::Loads,
     plan::{
-        avoid::Avoid,
+        avoid::MoveBackoff,
         by_load::first_layout,
         reshape,
         room::{Begin, Running},
@@ -43,7 +43,7 @@ pub(crate) struct Namespaces {
     /// The operation at which the previous pass stopped, and the next one starts.
     next: Option<OperationId>,
     /// Tracks the outcomes of earlier moves.
-    avoid: Avoid,
+    avoid: MoveBackoff,
 }
 
 impl Namespaces {
@@ -54,7 +54,7 @@ impl Namespaces {
             pace: Pace::new(),
             placed: None,
             next: None,
-            avoid: Avoid::default(),
+            avoid: MoveBackoff::default(),
         }
     }
 }
@@ -157,7 +157,7 @@ impl Steps {
         loads: &Loads,
         running: &[(OperationId, NamespaceId)],
         placed: Placed,
-        avoid: (&Avoid, u64),
+        avoid: (&MoveBackoff, u64),
     ) -> Self {
         let mut known = placed;
         let mut steps = Self {
@@ -236,7 +236,7 @@ fn reshaped(
     loads: &Loads,
     namespace: &Namespace,
     operation: &Operation,
-    avoid: (&Avoid, u64),
+    avoid: (&MoveBackoff, u64),
     begin: &mut Vec<Begin>,
 ) -> Vec<Command> {
     let Some((step, target)) = operation.active_step().zip(namespace.target.as_ref()) else {
@@ -282,7 +282,7 @@ fn reshaped(
 
 /// Returns the wanted moves that can begin together now, in order, up to one batch. Targets are fixed in the plan, so
 /// moves to an avoided peer wait until its backoff ends. It then gets one trial move: the first that fits the limits.
-fn admitted(mesh: &MeshState, wanted: Vec<Begin>, (avoid, now_ms): (&Avoid, u64)) -> Vec<Begin> {
+fn admitted(mesh: &MeshState, wanted: Vec<Begin>, (avoid, now_ms): (&MoveBackoff, u64)) -> Vec<Begin> {
     let avoided = avoid.avoided(mesh, now_ms);
     let mut tried = BTreeSet::new();
     let mut running = Running::now(mesh);
@@ -310,7 +310,7 @@ fn admitted(mesh: &MeshState, wanted: Vec<Begin>, (avoid, now_ms): (&Avoid, u64)
 pub(crate) fn work_off(world: &mut crate::world::World) {
     loop {
         let running = running(world.mesh());
-        let steps = Steps::of(world.mesh(), &Loads::default(), &running, None, (&Avoid::default(), 0));
+        let steps = Steps::of(world.mesh(), &Loads::default(), &running, None, (&MoveBackoff::default(), 0));
         let applied = steps.commands.into_iter().map(|command| world.run(command));
         if applied.filter(|applied| *applied).count() == 0 {
             return;
@@ -356,7 +356,7 @@ mod tests {
             &Loads::default(),
             &running(world.mesh()),
             None,
-            (&Avoid::default(), 0),
+            (&MoveBackoff::default(), 0),
         )
     }
 
@@ -429,7 +429,7 @@ mod tests {
         let refused: Vec<Begin> = moves(&world, 0, 1, 2).into_iter().take(1).collect();
         let id = refused[0].0.clone();
         begin(&mut world, refused);
-        let mut avoid = Avoid::default();
+        let mut avoid = MoveBackoff::default();
         avoid.look(world.mesh(), 0);
         let begun = world.mesh().shard(&id).unwrap().moving.as_ref().unwrap().begun;
         let (step, end, by) = (MoveStep::Preparing, StepEnd::Cancelled, None);

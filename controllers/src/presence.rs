@@ -14,7 +14,7 @@ use statemachine::{
     Change, ClusterId, Conditions, MeshState, ObservePeers, Outcome, PeerId, Request,
     load::Loads,
     plan::hand_over,
-    presence::{Findings, Heard, Known, MassSilence, Out, Report, Reports, Table, Terms},
+    presence::{Findings, HeartbeatState, ReplicatedHealth, MassSilence, OutstandingLeases, Report, Reports, Table, Terms},
     record::{Health, Record},
 };
 use tokio::{sync::Notify, time::Instant};
@@ -32,7 +32,7 @@ const BATCHES_MAX: usize = 4;
 
 /// The peer heartbeats that this node receives as leader. Clones share them.
 #[derive(Debug, Clone, Default)]
-pub struct Hearing(Arc<Mutex<Inner>>);
+pub struct HeartbeatTracker(Arc<Mutex<Inner>>);
 
 #[derive(Debug, Default)]
 struct Inner {
@@ -53,11 +53,11 @@ pub struct HeartbeatResponse {
     pub next_ms: u64,
 }
 
-impl Hearing {
+impl HeartbeatTracker {
     /// Records a heartbeat received at mesh time `received_ms`. The caller must have confirmed leadership since, and
     /// read `known` from the confirmed state. Returns `None` if this node is not tracking heartbeats.
     #[must_use]
-    pub fn beat(&self, peer: &PeerId, known: Known, received_ms: u64, report: Report) -> Option<HeartbeatResponse> {
+    pub fn beat(&self, peer: &PeerId, known: ReplicatedHealth, received_ms: u64, report: Report) -> Option<HeartbeatResponse> {
         let mut inner = self.0.lock();
         let table = inner.table.as_mut()?;
         let previous = table.heard(peer).map(|heard| heard.report.condition);
@@ -77,7 +77,7 @@ impl Hearing {
 
     /// Returns true if a suspect peer's last lease has expired. False if this node is not tracking heartbeats.
     #[must_use]
-    pub fn lease_expired(&self, peer: &PeerId, known: Known, now_ms: u64) -> bool {
+    pub fn lease_expired(&self, peer: &PeerId, known: ReplicatedHealth, now_ms: u64) -> bool {
         let inner = self.0.lock();
         inner
             .table
@@ -129,7 +129,7 @@ impl Hearing {
 
     /// Returns the latest heartbeat of each of these peers. All are `None` if this node is not tracking heartbeats.
     #[must_use]
-    pub fn of(&self, peers: &[PeerId]) -> Vec<Option<Heard>> {
+    pub fn of(&self, peers: &[PeerId]) -> Vec<Option<HeartbeatState>> {
         let inner = self.0.lock();
         let heard = |peer| inner.table.as_ref().and_then(|table| table.heard(peer)).cloned();
         peers.iter().map(heard).collect()
@@ -164,7 +164,7 @@ impl Hearing {
 
 /// Detects peer health transitions while this node leads.
 pub(crate) struct Presence {
-    hearing: Hearing,
+    hearing: HeartbeatTracker,
     next: Instant,
     /// True if the local state includes all commits of earlier leaders and all proposals of this one.
     settled: bool,
@@ -174,7 +174,7 @@ pub(crate) struct Presence {
 }
 
 impl Presence {
-    pub fn new(hearing: Hearing) -> Self {
+    pub fn new(hearing: HeartbeatTracker) -> Self {
         Self {
             hearing,
             next: Instant::now(),
@@ -186,7 +186,7 @@ impl Presence {
     }
 
     /// Derives health transitions from the heartbeats received so far.
-    fn judge(&self, mesh: &MeshState, terms: Terms, out: Out, now_ms: u64) -> Findings {
+    fn judge(&self, mesh: &MeshState, terms: Terms, out: OutstandingLeases, now_ms: u64) -> Findings {
         let mut inner = self.hearing.0.lock();
         let table = inner.table.get_or_insert_with(|| Table::new(terms, now_ms));
         table.set_terms(terms, out);
@@ -195,7 +195,7 @@ impl Presence {
             return Findings::default();
         }
         table.retain(|peer| mesh.peer(peer).is_some());
-        let findings = table.judge(now_ms, Known::all(mesh));
+        let findings = table.judge(now_ms, ReplicatedHealth::all(mesh));
         let before = std::mem::replace(&mut inner.mass_silence, findings.mass_silence);
         match (before, findings.mass_silence) {
             (None, Some(MassSilence { silent, of })) => tracing::warn!(
@@ -275,7 +275,7 @@ impl Controller for Presence {
         self.settled = false;
         let now_ms = node.handle.mesh_time_ms()?;
         let terms = Terms::of(mesh.settings());
-        let out = Out {
+        let out = OutstandingLeases {
             longest_ms: self.leases.longest_ms(&view, now_ms)?,
             forked_ms: self.forked.at_ms(&view)?,
         };
@@ -351,7 +351,7 @@ mod tests {
         let mut world = World::of(5);
         let seen = (0..4).map(|n| (peer(n), Health::Unknown, Health::Alive)).collect();
         assert!(world.run(ObservePeers { seen }.into()));
-        let (hearing, west) = (Hearing::default(), ClusterId::new("west").unwrap());
+        let (hearing, west) = (HeartbeatTracker::default(), ClusterId::new("west").unwrap());
         hearing.0.lock().table = Some(Table::new(Terms::default(), 0));
         for (n, reaches) in [(0, true), (1, true), (2, false), (4, false)] {
             let mut report = Report::default();
@@ -359,7 +359,7 @@ mod tests {
                 true => report.reachable_clusters.push(west.clone()),
                 false => report.unreachable_clusters.push(west.clone()),
             }
-            let known = Known::of(world.mesh().peer(&peer(n)).unwrap());
+            let known = ReplicatedHealth::of(world.mesh().peer(&peer(n)).unwrap());
             hearing.beat(&peer(n), known, 1, report).unwrap();
         }
         assert_eq!(hearing.reach(world.mesh(), &west), (2, 1, 1));
@@ -368,9 +368,9 @@ mod tests {
 
     #[test]
     fn only_applied_transitions_are_counted() {
-        let hearing = Hearing::default();
+        let hearing = HeartbeatTracker::default();
         let terms = Terms::default();
-        let known = Known {
+        let known = ReplicatedHealth {
             health: Health::Alive,
             since_ms: 0,
             going: false,

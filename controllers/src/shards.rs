@@ -6,7 +6,7 @@ use raft::Error;
 use statemachine::{
     Command, MeshState, PlaceCopies,
     plan::{
-        avoid::Avoid,
+        avoid::MoveBackoff,
         reconcile::{self, Round},
     },
 };
@@ -32,7 +32,7 @@ pub(crate) struct Shards {
     tracker: LoadTracker,
     pace: Pace,
     /// Tracks the outcomes of earlier moves.
-    avoid: Avoid,
+    avoid: MoveBackoff,
 }
 
 impl Shards {
@@ -41,7 +41,7 @@ impl Shards {
             threads,
             tracker,
             pace: Pace::new(),
-            avoid: Avoid::default(),
+            avoid: MoveBackoff::default(),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! An in-memory mesh for testing the controllers' plans.
 
 use statemachine::{
-    Answer, ClusterId, Command, Conditions, CreateNamespace, Entry, FEATURE_LEVEL, InitMesh, MeshId, MeshState,
+    ApplyOutcome, ClusterId, Command, Conditions, CreateNamespace, Entry, FEATURE_LEVEL, InitMesh, MeshId, MeshState,
     NamespaceId, Origin, Outcome, PeerId, Proposal, RegisterPeer, Stamp, State, TimelineId, apply,
     record::{Attributes, NamespacePolicy, NamespaceSpec, PeerSpec, Settings, StrategyKind},
 };
@@ -70,7 +70,7 @@ impl World {
             command,
         };
         match apply(&mut self.0, &Entry::Command(Box::new(proposal))).answer {
-            Answer::Recorded(recorded) => matches!(recorded.unit.outcome, Outcome::Applied { .. }),
+            ApplyOutcome::Recorded(recorded) => matches!(recorded.unit.outcome, Outcome::Applied { .. }),
             _ => false,
         }
     }

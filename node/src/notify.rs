@@ -131,7 +131,7 @@ impl Manager {
             applied.mark_unchanged();
             let mut moves = pin!(async {
                 tokio::select! {
-                    turn = handle.turn() => turn.is_ok(),
+                    probe = handle.probe_progress() => probe.is_ok(),
                     // Under a large backlog the probe waits long, so any applied entry also counts as progress.
                     changed = applied.changed() => changed.is_ok(),
                 }

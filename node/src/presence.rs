@@ -1,27 +1,27 @@
 //! Passes heartbeats from the API to the leader's presence loop.
 
-use api_server::ports::{self, Beat};
-use controllers::Hearing;
-use statemachine::presence::{Heard, Known, MassSilence, Report};
+use api_server::ports::{self, HeartbeatLease};
+use controllers::HeartbeatTracker;
+use statemachine::presence::{HeartbeatState, ReplicatedHealth, MassSilence, Report};
 use statemachine::{MeshState, PeerId, load::Loads};
 
 /// The API's port to this node's view of peer heartbeats.
-pub struct Presence(pub Hearing);
+pub struct Presence(pub HeartbeatTracker);
 
 impl ports::Presence for Presence {
-    fn beat(&self, peer: &PeerId, known: Known, received_ms: u64, report: Report) -> Option<Beat> {
+    fn beat(&self, peer: &PeerId, known: ReplicatedHealth, received_ms: u64, report: Report) -> Option<HeartbeatLease> {
         let answer = self.0.beat(peer, known, received_ms, report)?;
-        Some(Beat {
+        Some(HeartbeatLease {
             lease_ms: answer.lease_ms,
             next_ms: answer.next_ms,
         })
     }
 
-    fn lease_expired(&self, peer: &PeerId, known: Known, now_ms: u64) -> bool {
+    fn lease_expired(&self, peer: &PeerId, known: ReplicatedHealth, now_ms: u64) -> bool {
         self.0.lease_expired(peer, known, now_ms)
     }
 
-    fn heard(&self, peers: &[PeerId]) -> Vec<Option<Heard>> {
+    fn heard(&self, peers: &[PeerId]) -> Vec<Option<HeartbeatState>> {
         self.0.of(peers)
     }
 

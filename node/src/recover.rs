@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::Args;
 use raft::Identity;
 use raft::engine::Store;
-use raft::single::{Recovered, Standing};
+use raft::single::{RecoveryRequest, OfflineNode};
 use statemachine::{ClusterId, MeshId, NodeId};
 
 use crate::config::Config;
@@ -57,7 +57,7 @@ pub fn run(options: &Options, config: &Config) -> Result<(), Failure> {
     let directory = DataDirectory::open_existing(config)?;
     let [log, state] = [Store::Log, Store::State].map(|store| engine(&directory.store(store.as_str()), store, config));
     let (log, state) = (log?, state?);
-    let standing = Standing::read(&*log, &*state, &own).map_err(disk)?;
+    let standing = OfflineNode::read(&*log, &*state, &own).map_err(disk)?;
     check_preconditions(&standing, &own)?;
     describe(&standing, &own);
     let Some(_) = &options.confirm else {
@@ -66,7 +66,7 @@ pub fn run(options: &Options, config: &Config) -> Result<(), Failure> {
             own.cluster
         )));
     };
-    let recovered = Recovered {
+    let recovered = RecoveryRequest {
         origin,
         timeline: new_timeline(),
         wall_ms: wall_ms(),
@@ -99,7 +99,7 @@ fn identity(config: &Config) -> Result<Identity, Failure> {
 }
 
 /// Rejects the recovery if there is nothing to recover, or if a majority of the voters is reachable.
-fn check_preconditions(standing: &Standing, own: &Identity) -> Result<(), Failure> {
+fn check_preconditions(standing: &OfflineNode, own: &Identity) -> Result<(), Failure> {
     if standing.members.is_empty() {
         return Err(usage_error(format!(
             "node {} holds nothing of cluster {} yet: it was being rebuilt, or never joined. Recover on another node",
@@ -132,7 +132,7 @@ fn check_preconditions(standing: &Standing, own: &Identity) -> Result<(), Failur
 }
 
 /// Returns true if the node's Raft address accepts a TCP connection.
-fn is_reachable(standing: &Standing, node: NodeId) -> bool {
+fn is_reachable(standing: &OfflineNode, node: NodeId) -> bool {
     let Some(endpoint) = standing.members.get(&node) else {
         return false;
     };
@@ -142,7 +142,7 @@ fn is_reachable(standing: &Standing, node: NodeId) -> bool {
         .any(|address| TcpStream::connect_timeout(&address, PROBE_TIMEOUT).is_ok())
 }
 
-fn describe(standing: &Standing, own: &Identity) {
+fn describe(standing: &OfflineNode, own: &Identity) {
     let voters: Vec<String> = standing.voters.iter().map(ToString::to_string).collect();
     let others = standing.members.keys().filter(|node| **node != own.node);
     let others: Vec<String> = others.map(ToString::to_string).collect();

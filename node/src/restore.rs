@@ -12,7 +12,7 @@ use raft::engine::{Engine, EngineError, Store};
 use raft::restore::{Restore, RestoreError, Restored};
 use raft_rocksdb::RocksEngine;
 use rand::RngCore as _;
-use statemachine::backup::{Check, Checked, Contents, Damage, Decoder, Part, Wrong};
+use statemachine::backup::{Check, Checked, Contents, Damage, Decoder, Part, VerifyError};
 use statemachine::{
     ClusterId, Conditions, MeshId, NodeId, Origin, Proposal, RestoreMesh, Stamp, TimelineId, record::ClusterPhase,
 };
@@ -200,7 +200,7 @@ fn unusable(is_of_another_release: bool) -> (Exit, &'static str) {
 
 /// Verifies every byte, the digest and the audit chain, before anything is changed.
 fn check(file: &Path) -> Result<Checked, Failure> {
-    let wrong = |at: u64, wrong: &Wrong| {
+    let wrong = |at: u64, wrong: &VerifyError| {
         let (exit, what) = unusable(wrong.is_of_another_release());
         let why = format!(
             "{}: the backup {what}, before byte {at}: {wrong}. Nothing was restored",

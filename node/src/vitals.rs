@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use api_server::ports::NodeFacts;
-use controllers::{Hearing, Seen};
+use controllers::{HeartbeatTracker, MemberMeasurement};
 use parking_lot::Mutex;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
@@ -25,9 +25,9 @@ pub struct Vitals {
     /// This node's local alarms.
     pub facts: Arc<dyn NodeFacts>,
     /// The leader's observations of the members.
-    pub seen: Arc<Mutex<Vec<Seen>>>,
+    pub seen: Arc<Mutex<Vec<MemberMeasurement>>>,
     /// The leader's view of peer heartbeats.
-    pub hearing: Hearing,
+    pub hearing: HeartbeatTracker,
 }
 
 impl fmt::Debug for Vitals {
@@ -195,7 +195,7 @@ fn consensus(handle: &Handle, encoder: &mut DescriptorEncoder<'_>) -> fmt::Resul
 }
 
 /// Encodes the leader's heartbeat metrics.
-fn presence(hearing: &Hearing, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+fn presence(hearing: &HeartbeatTracker, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
     let help =
         "Silent peers while the leader sees too many of them to declare any dead; 0 otherwise";
     let silent = hearing.mass_silence().map_or(0, |silence| silence.silent);

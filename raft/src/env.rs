@@ -36,7 +36,7 @@ pub type BoxStream = Box<dyn ByteStream>;
 /// The authenticated identity of a connection's remote end.
 ///
 /// A certificate is verified only in the handshake, and a connection may outlive it. Callers must check
-/// [`has_expired`](Self::has_expired) and [`Standing::is_withdrawn`] on each use.
+/// [`has_expired`](Self::has_expired) and [`IdentityStatus::is_withdrawn`] on each use.
 #[derive(Clone, Debug)]
 pub struct PeerIdentity {
     /// The SPIFFE id from the certificate's subject alternative names, for example
@@ -53,7 +53,7 @@ pub struct PeerIdentity {
     /// The certificate's key and the start of its validity. `None` if there is no certificate (simulation).
     pub key: Option<MemberKey>,
     /// Signals if the certificate's authority is no longer trusted.
-    pub standing: Standing,
+    pub standing: IdentityStatus,
 }
 
 impl PeerIdentity {
@@ -66,7 +66,7 @@ impl PeerIdentity {
             issued_s: None,
             not_after_s: None,
             key: None,
-            standing: Standing::default(),
+            standing: IdentityStatus::default(),
         }
     }
 
@@ -79,13 +79,13 @@ impl PeerIdentity {
 
 /// Revocation state of an authenticated identity. The default cannot be withdrawn.
 #[derive(Clone, Debug, Default)]
-pub struct Standing(Option<watch::Receiver<bool>>);
+pub struct IdentityStatus(Option<watch::Receiver<bool>>);
 
-impl Standing {
+impl IdentityStatus {
     /// Returns a revocable standing, and the handle that withdraws it.
-    pub fn revocable() -> (Withdraw, Self) {
+    pub fn revocable() -> (IdentityRevoker, Self) {
         let (sender, receiver) = watch::channel(false);
-        (Withdraw(sender), Self(Some(receiver)))
+        (IdentityRevoker(sender), Self(Some(receiver)))
     }
 
     /// Returns true if the standing was withdrawn.
@@ -104,11 +104,11 @@ impl Standing {
     }
 }
 
-/// Withdraws a [`Standing`].
+/// Withdraws a [`IdentityStatus`].
 #[derive(Debug)]
-pub struct Withdraw(watch::Sender<bool>);
+pub struct IdentityRevoker(watch::Sender<bool>);
 
-impl Withdraw {
+impl IdentityRevoker {
     /// Withdraws the standing.
     pub fn withdraw(&self) {
         self.0.send_replace(true);

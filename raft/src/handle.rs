@@ -1,7 +1,7 @@
 //! The interface through which the rest of a node uses consensus.
 
 mod change;
-mod foresee;
+mod quorum_check;
 mod health;
 mod liveness;
 mod membership;

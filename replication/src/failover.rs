@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use futures::future::join;
 use raft::Error;
-use statemachine::{Answer, ClusterId, Outcome, Rejection};
+use statemachine::{ApplyOutcome, ClusterId, Outcome, Rejection};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
@@ -59,10 +59,10 @@ impl Failover {
 }
 
 /// Returns the rejection of a command, whether or not it took a revision.
-fn rejection(answer: &Answer) -> Option<Rejection> {
+fn rejection(answer: &ApplyOutcome) -> Option<Rejection> {
     match answer {
-        Answer::Refused(rejection) => Some(rejection.clone()),
-        Answer::Recorded(recorded) => match &recorded.unit.outcome {
+        ApplyOutcome::Refused(rejection) => Some(rejection.clone()),
+        ApplyOutcome::Recorded(recorded) => match &recorded.unit.outcome {
             Outcome::Rejected(rejection) => Some(rejection.clone()),
             Outcome::Applied { .. } | Outcome::Replayed { .. } | Outcome::Staged { .. } => None,
         },

@@ -29,14 +29,14 @@ pub const UNIT_BYTES_MAX: usize = 1024 * 1024;
 #[derive(Debug)]
 pub struct Applied {
     /// The result.
-    pub answer: Answer,
+    pub answer: ApplyOutcome,
     /// Rows to store together with [`State::head_row`].
     pub rows: Vec<RowChange>,
 }
 
 /// The result of applying an entry.
 #[derive(Debug, Clone)]
-pub enum Answer {
+pub enum ApplyOutcome {
     /// The entry took a revision. The unit records if it took effect.
     Recorded(Arc<Recorded>),
     /// The entry took no revision, because the mesh is not initialized, is frozen, or is not active in this cluster.
@@ -48,12 +48,12 @@ pub enum Answer {
     /// A change of the cluster partition.
     Cluster(cluster::Outcome),
     /// The results of a batch's items. A refused unit is the last.
-    Batch(Vec<Answer>),
+    Batch(Vec<ApplyOutcome>),
     /// The result of a step of seeding.
     Seed(Result<seed::Outcome, seed::Refused>),
 }
 
-impl Answer {
+impl ApplyOutcome {
     /// Returns the units that the entry added to the history, in order.
     pub fn units(&self) -> impl DoubleEndedIterator<Item = &Arc<Recorded>> {
         let answers = match self {
@@ -73,17 +73,17 @@ pub fn apply(state: &mut State, entry: &Entry) -> Applied {
     let answer = match entry {
         Entry::Command(proposal) => commit_command(state, proposal, &mut rows),
         Entry::Replicated(one) => replicate::apply_unit(state, &one.unit, one.chain, FEATURE_LEVEL, &mut rows),
-        Entry::Batch(batch) => Answer::Batch(replicate::batch(state, batch, &mut rows)),
-        Entry::Seed(_) => Answer::Seed(seed::admit(state)),
-        Entry::Cluster(command) if gate::is_outdated(state, command) => Answer::Cluster(cluster::Outcome::Unchanged),
-        Entry::Cluster(command) => Answer::Cluster(state.cluster.apply(command, &mut rows)),
+        Entry::Batch(batch) => ApplyOutcome::Batch(replicate::batch(state, batch, &mut rows)),
+        Entry::Seed(_) => ApplyOutcome::Seed(seed::admit(state)),
+        Entry::Cluster(command) if gate::is_outdated(state, command) => ApplyOutcome::Cluster(cluster::Outcome::Unchanged),
+        Entry::Cluster(command) => ApplyOutcome::Cluster(state.cluster.apply(command, &mut rows)),
     };
     Applied { answer, rows }
 }
 
 /// Runs a command on a clone of the state, as if it had all required approvals.
 #[must_use]
-pub fn dry_run(state: &State, proposal: &Proposal) -> Answer {
+pub fn dry_run(state: &State, proposal: &Proposal) -> ApplyOutcome {
     command(&mut state.clone(), proposal, &mut Vec::new(), RunMode::DryRun(None))
 }
 
@@ -118,20 +118,20 @@ enum RunMode<'a> {
     DryRun(Option<&'a Checks>),
 }
 
-fn commit_command(state: &mut State, proposal: &Proposal, rows: &mut Vec<RowChange>) -> Answer {
+fn commit_command(state: &mut State, proposal: &Proposal, rows: &mut Vec<RowChange>) -> ApplyOutcome {
     command(state, proposal, rows, RunMode::Commit)
 }
 
-fn command(state: &mut State, proposal: &Proposal, rows: &mut Vec<RowChange>, run: RunMode<'_>) -> Answer {
+fn command(state: &mut State, proposal: &Proposal, rows: &mut Vec<RowChange>, run: RunMode<'_>) -> ApplyOutcome {
     let (unit, bytes) = match build_unit(state, proposal, run) {
         Ok(built) => built,
-        Err(rejection) => return Answer::Refused(rejection),
+        Err(rejection) => return ApplyOutcome::Refused(rejection),
     };
     let recorded = state.mesh.commit(unit, bytes, rows);
     if let (Command::Seize(_), Outcome::Applied { .. }) = (&proposal.command, &recorded.unit.outcome) {
         gate::record_takeover(state, &recorded.unit, rows);
     }
-    Answer::Recorded(Arc::new(recorded))
+    ApplyOutcome::Recorded(Arc::new(recorded))
 }
 
 /// Returns a command's unit with its bytes, or the rejection if it takes no revision.

@@ -20,7 +20,7 @@ mod encode;
 use serde::{Deserialize, Serialize};
 
 pub use self::{
-    check::{Check, Checked, Contents, Wrong},
+    check::{Check, Checked, Contents, VerifyError},
     decode::{Damage, Decoder},
     encode::Encoder,
 };

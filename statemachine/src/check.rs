@@ -5,7 +5,7 @@
 
 use std::{cell::RefCell, fmt::Display};
 
-use crate::{Answer, Rejection, View, record::Approvers};
+use crate::{ApplyOutcome, Rejection, View, record::Approvers};
 
 /// A rule that commands must satisfy.
 #[derive(Debug, PartialEq, Eq)]
@@ -37,7 +37,7 @@ pub struct Checks(RefCell<Vec<Check>>);
 #[derive(Debug)]
 pub struct Preview {
     /// The predicted result.
-    pub answer: Answer,
+    pub answer: ApplyOutcome,
     /// The checks that were made, in order; only the last may have failed.
     pub checks: Vec<Check>,
     /// Rules that were not evaluated, because an earlier one failed or the command would change nothing.

@@ -24,7 +24,7 @@ use std::{
     sync::Arc,
 };
 
-pub use census::{Census, Known, MASS_SILENCE, MassSilence};
+pub use census::{Census, ReplicatedHealth, MASS_SILENCE, MassSilence};
 
 pub use statemachine_rules::HOTTEST_MAX;
 
@@ -161,7 +161,7 @@ pub struct Findings {
 
 /// Bounds on leases that may still be valid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Out {
+pub struct OutstandingLeases {
     /// The longest lease that any leader may have granted. Lowering the setting does not shorten granted leases.
     pub longest_ms: u64,
     /// Mesh time of the last fork. The discarded history may have granted leases too.
@@ -172,7 +172,7 @@ pub struct Out {
 #[derive(Debug)]
 pub struct Table {
     terms: Terms,
-    out: Out,
+    out: OutstandingLeases,
     /// Mesh time at which this leader took over. It suspects no peer before a full timeout has passed since then.
     since_ms: u64,
     heard: Reports,
@@ -183,7 +183,7 @@ pub struct Table {
 
 /// A peer's heartbeat state.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Heard {
+pub struct HeartbeatState {
     /// Mesh time of the latest heartbeat.
     pub last_ms: u64,
     /// The latest report.
@@ -196,11 +196,11 @@ pub struct Heard {
     steady: u32,
     /// Mesh time of the last counted heartbeat.
     counted_ms: u64,
-    /// The sender's [`Known::joined`].
+    /// The sender's [`ReplicatedHealth::joined`].
     joined: Option<Revision>,
 }
 
-impl Heard {
+impl HeartbeatState {
     /// Returns a peer's first heartbeat.
     #[must_use]
     pub fn new(last_ms: u64, report: Report) -> Self {
@@ -217,7 +217,7 @@ impl Heard {
 }
 
 /// The latest heartbeat of each peer that this leader has heard.
-pub type Reports = BTreeMap<PeerId, Arc<Heard>>;
+pub type Reports = BTreeMap<PeerId, Arc<HeartbeatState>>;
 
 impl Table {
     /// Creates the table of a leader that takes over now.
@@ -225,7 +225,7 @@ impl Table {
     pub fn new(terms: Terms, now_ms: u64) -> Self {
         Self {
             terms,
-            out: Out {
+            out: OutstandingLeases {
                 longest_ms: terms.lease_ms,
                 forked_ms: None,
             },
@@ -236,9 +236,9 @@ impl Table {
     }
 
     /// Replaces the parameters, given the bounds on leases granted earlier.
-    pub fn set_terms(&mut self, terms: Terms, out: Out) {
+    pub fn set_terms(&mut self, terms: Terms, out: OutstandingLeases) {
         self.terms = terms;
-        self.out = Out {
+        self.out = OutstandingLeases {
             longest_ms: out.longest_ms.max(terms.lease_ms),
             ..out
         };
@@ -255,7 +255,7 @@ impl Table {
     ///
     /// Returns the lease duration, measured from when the peer sent the heartbeat. It is 0 if the peer is not alive or
     /// is leaving, and while leases from a discarded history may still be valid.
-    pub fn beat(&mut self, peer: &PeerId, known: Known, received_ms: u64, report: Report) -> u64 {
+    pub fn beat(&mut self, peer: &PeerId, known: ReplicatedHealth, received_ms: u64, report: Report) -> u64 {
         let leaving = report.condition == Condition::Leaving;
         let before = self.heard.get(peer);
         // A late heartbeat of a process whose name was taken over must not count for its successor.
@@ -286,7 +286,7 @@ impl Table {
             Some(heard) => (heard.ready_since_ms, heard.returned),
             None => (received_ms, false),
         };
-        let heard = Heard {
+        let heard = HeartbeatState {
             last_ms: last_ms.max(received_ms),
             report,
             ready_since_ms,
@@ -308,7 +308,7 @@ impl Table {
 
     /// Returns a peer's heartbeat state, if this leader has received one.
     #[must_use]
-    pub fn heard(&self, peer: &PeerId) -> Option<&Heard> {
+    pub fn heard(&self, peer: &PeerId) -> Option<&HeartbeatState> {
         self.heard.get(peer).map(|heard| &**heard)
     }
 
@@ -327,7 +327,7 @@ impl Table {
     /// Computes the health transitions that are due, given the replicated state of all registered peers. A peer that is
     /// to be suspected gets no further lease until [`Table::settled`] or the state resolves the proposal.
     #[must_use]
-    pub fn judge<'a>(&mut self, now_ms: u64, known: impl Iterator<Item = (&'a PeerId, Known)>) -> Findings {
+    pub fn judge<'a>(&mut self, now_ms: u64, known: impl Iterator<Item = (&'a PeerId, ReplicatedHealth)>) -> Findings {
         let mut findings = Findings::default();
         let (mut silent, mut back_again, mut there) = (0_u64, 0_u64, 0_u64);
         let mut over = Vec::new();
@@ -386,7 +386,7 @@ impl Table {
 
     /// Returns true if a suspect peer is still silent and its last lease has expired. Mass silence does not change that.
     #[must_use]
-    pub fn lease_expired(&self, peer: &PeerId, known: Known, now_ms: u64) -> bool {
+    pub fn lease_expired(&self, peer: &PeerId, known: ReplicatedHealth, now_ms: u64) -> bool {
         let since_ms = known.since_ms.max(self.out.forked_ms.unwrap_or_default());
         known.health == Health::Suspect && self.is_silent(peer, known, now_ms) && self.leases_expired(since_ms, now_ms)
     }
@@ -404,7 +404,7 @@ impl Table {
     }
 
     /// Returns true if a responding peer was silent so recently that others may still be reconnecting.
-    fn was_silent(&self, known: Known, now_ms: u64) -> bool {
+    fn was_silent(&self, known: ReplicatedHealth, now_ms: u64) -> bool {
         match known.health {
             Health::Suspect => true,
             Health::Alive => now_ms.saturating_sub(known.since_ms) < self.terms.suspect_after_ms,
@@ -414,7 +414,7 @@ impl Table {
 
     /// Returns true if a peer has been silent for too long, as far as this leader knows. The timeout does not restart
     /// for a peer that is already suspect. Otherwise a series of short-lived leaders would postpone its death forever.
-    fn is_silent(&self, peer: &PeerId, known: Known, now_ms: u64) -> bool {
+    fn is_silent(&self, peer: &PeerId, known: ReplicatedHealth, now_ms: u64) -> bool {
         let last_ms = match (self.heard.get(peer), known.health) {
             (Some(heard), _) => heard.last_ms,
             (None, Health::Suspect) => return true,

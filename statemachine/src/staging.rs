@@ -319,7 +319,7 @@ impl Origin {
 mod tests {
     use super::*;
     use crate::{
-        Answer, ClusterId, Entry, FinalizeUpgrade, InitMesh, MeshId, Outcome, Request, SetConfig, Stamp, State,
+        ApplyOutcome, ClusterId, Entry, FinalizeUpgrade, InitMesh, MeshId, Outcome, Request, SetConfig, Stamp, State,
         TimelineId, apply,
         record::{Overrides, Scope},
     };
@@ -340,7 +340,7 @@ mod tests {
             };
             let entry = Entry::Command(Box::new(request.stamp(Stamp::default())));
             match apply(&mut state, &entry).answer {
-                Answer::Recorded(recorded) => recorded.unit.outcome.clone(),
+                ApplyOutcome::Recorded(recorded) => recorded.unit.outcome.clone(),
                 answer => panic!("{answer:?}"),
             }
         };

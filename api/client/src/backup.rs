@@ -2,7 +2,7 @@
 
 use std::io::Read;
 
-use statemachine::backup::{Check, Damage, Decoder, Part, Wrong};
+use statemachine::backup::{Check, Damage, Decoder, Part, VerifyError};
 pub use statemachine::backup::{Contents, End, Header};
 use tonic::Code;
 
@@ -97,11 +97,11 @@ fn damaged(damage: &Damage) -> Error {
     }
 }
 
-fn wrong_at(decoder: &Decoder, wrong: &Wrong) -> Error {
+fn wrong_at(decoder: &Decoder, wrong: &VerifyError) -> Error {
     wrong_before(decoder.checked_bytes(), wrong)
 }
 
-fn wrong_before(byte: u64, wrong: &Wrong) -> Error {
+fn wrong_before(byte: u64, wrong: &VerifyError) -> Error {
     let detail = format!("before byte {byte}: {wrong}");
     match wrong.is_of_another_release() {
         true => foreign(detail),

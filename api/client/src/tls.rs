@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, ops::RangeInclusive, path::Path, sync::Arc, time::Duration};
 
 use api_input::pem;
-use api_quic::{DialError, Dialled, config::Transport, quinn};
+use api_quic::{DialError, ClientConnection, config::Transport, quinn};
 use futures::{FutureExt as _, future::BoxFuture};
 use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::{CertificateDer, ServerName};
@@ -181,7 +181,7 @@ impl Connect for TlsConnect {
         .boxed()
     }
 
-    fn connect_h3(&self, endpoint: &Endpoint) -> Option<BoxFuture<'static, Result<Dialled, QuicError>>> {
+    fn connect_h3(&self, endpoint: &Endpoint) -> Option<BoxFuture<'static, Result<ClientConnection, QuicError>>> {
         let config = self.quic.clone().filter(|_| endpoint.is_tls())?;
         Some(dial_h3(endpoint.clone(), config).boxed())
     }
@@ -192,7 +192,7 @@ impl Connect for TlsConnect {
 }
 
 /// Tries the addresses that the host resolves to, in order, over UDP.
-async fn dial_h3(endpoint: Endpoint, config: quinn::ClientConfig) -> Result<Dialled, QuicError> {
+async fn dial_h3(endpoint: Endpoint, config: quinn::ClientConfig) -> Result<ClientConnection, QuicError> {
     let mut last = no_address();
     let mut why = Downgrade::Unreachable;
     for address in resolve(&endpoint).await.map_err(|error| QuicError { why, error })? {

@@ -37,14 +37,17 @@ pub enum DialError {
 
 /// An established connection, which can report why it ended.
 #[derive(Clone)]
-pub struct Dialled {
+pub struct ClientConnection {
     client: Client,
     heard: watch::Receiver<Option<SocketError>>,
 }
 
+/// Alias of [`ClientConnection`]. Implementations of the SDK's `Connect::connect_h3` use this name, so it must stay.
+pub type Dialled = ClientConnection;
+
 /// The reason why a connection ended.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Ended {
+pub enum CloseReason {
     /// The port is now closed: the server process has exited.
     #[error("the server is gone: connection refused")]
     Gone,
@@ -67,7 +70,7 @@ pub enum Ended {
 ///
 /// # Errors
 /// The connection could not be established.
-pub async fn dial(server: SocketAddr, name: &str, config: quinn::ClientConfig) -> Result<Dialled, DialError> {
+pub async fn dial(server: SocketAddr, name: &str, config: quinn::ClientConfig) -> Result<ClientConnection, DialError> {
     let unreachable = |error: std::io::Error| DialError::Unreachable(error.to_string());
     let (socket, heard) = ConnectedSocket::new(server).map_err(unreachable)?;
     let (socket, runtime) = (Arc::new(socket), Arc::new(TokioRuntime));
@@ -93,7 +96,7 @@ pub async fn dial(server: SocketAddr, name: &str, config: quinn::ClientConfig) -
         Some(why) => refused(&why),
         None => DialError::Handshake(error.to_string()),
     })?;
-    Ok(Dialled { client, heard })
+    Ok(ClientConnection { client, heard })
 }
 
 /// Closes a connection whose server has exited. A temporarily missing route does not close it.
@@ -140,7 +143,7 @@ fn refused(error: &ConnectionError) -> DialError {
     }
 }
 
-impl Dialled {
+impl ClientConnection {
     /// Returns the client for sending requests.
     #[must_use]
     pub fn client(&self) -> &Client {
@@ -155,21 +158,21 @@ impl Dialled {
 
     /// Returns the reason if the connection has ended.
     #[must_use]
-    pub fn ended(&self) -> Option<Ended> {
+    pub fn ended(&self) -> Option<CloseReason> {
         let why = self.client.connection().close_reason()?;
         Some(match &why {
-            ConnectionError::LocallyClosed if *self.heard.borrow() == Some(SocketError::Refused) => Ended::Gone,
-            ConnectionError::TimedOut => Ended::Silent,
+            ConnectionError::LocallyClosed if *self.heard.borrow() == Some(SocketError::Refused) => CloseReason::Gone,
+            ConnectionError::TimedOut => CloseReason::Silent,
             ConnectionError::ConnectionClosed(close) => match alert(close.error_code) {
-                Some(alert) => Ended::Alert(alert),
-                None => Ended::Closed(why.to_string()),
+                Some(alert) => CloseReason::Alert(alert),
+                None => CloseReason::Closed(why.to_string()),
             },
-            ConnectionError::Reset => Ended::Gone,
-            ConnectionError::ApplicationClosed(_) => Ended::Closed("the server closed the connection".to_owned()),
+            ConnectionError::Reset => CloseReason::Gone,
+            ConnectionError::ApplicationClosed(_) => CloseReason::Closed("the server closed the connection".to_owned()),
             ConnectionError::LocallyClosed
             | ConnectionError::TransportError(_)
             | ConnectionError::VersionMismatch
-            | ConnectionError::CidsExhausted => Ended::Closed(why.to_string()),
+            | ConnectionError::CidsExhausted => CloseReason::Closed(why.to_string()),
         })
     }
 }

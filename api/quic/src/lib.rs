@@ -25,7 +25,7 @@ mod stream;
 pub use body::Body;
 pub use client::Client;
 pub use connection::{Connection, Opener, Side, Stopped, Stops};
-pub use dial::{DialError, Dialled, Ended, dial};
+pub use dial::{ClientConnection, CloseReason, DialError, Dialled, dial};
 pub use error::Error;
 pub use server::Requests;
 pub use stream::{BidiStream, RecvStream, SendStream};

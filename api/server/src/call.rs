@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use proto::methods::Method;
-use raft::env::Standing;
+use raft::env::IdentityStatus;
 use tokio::time::Instant;
 
 use crate::{Error, auth::Principal};
@@ -15,7 +15,7 @@ pub(crate) struct Call {
     /// The authenticated caller.
     pub(crate) principal: Arc<Principal>,
     /// The trust status of the connection's client certificate, if it has one.
-    pub(crate) standing: Option<Standing>,
+    pub(crate) standing: Option<IdentityStatus>,
     /// `h3`, `h2` or `h1`, as the caller's own connection negotiated it.
     pub(crate) transport: &'static str,
     /// The time at which the caller stops waiting.

@@ -15,7 +15,7 @@ use raft::env::ConnInfo;
 use statemachine::{
     MeshState, NamespaceId, NodeId, PeerId, Refusal, Rejection,
     load::{Loads, Snapshots},
-    presence::{Heard, Known, MassSilence, Report},
+    presence::{HeartbeatState, ReplicatedHealth, MassSilence, Report},
     rebalance::control::Explanation,
     record::PlanBody,
 };
@@ -71,13 +71,13 @@ pub trait Presence: Send + Sync + 'static {
     /// Records a heartbeat received at `received_ms` of mesh time. The caller has confirmed leadership since then, and
     /// `known` is the peer's state at that confirmation. Returns `None` if this node is not the leader or is not yet
     /// tracking heartbeats.
-    fn beat(&self, peer: &PeerId, known: Known, received_ms: u64, report: Report) -> Option<Beat>;
+    fn beat(&self, peer: &PeerId, known: ReplicatedHealth, received_ms: u64, report: Report) -> Option<HeartbeatLease>;
 
     /// Returns true if every lease of the peer has certainly expired at `now_ms` of mesh time.
-    fn lease_expired(&self, peer: &PeerId, known: Known, now_ms: u64) -> bool;
+    fn lease_expired(&self, peer: &PeerId, known: ReplicatedHealth, now_ms: u64) -> bool;
 
     /// Returns the last heartbeat of each of these peers, in the same order.
-    fn heard(&self, peers: &[PeerId]) -> Vec<Option<Heard>>;
+    fn heard(&self, peers: &[PeerId]) -> Vec<Option<HeartbeatState>>;
 
     /// Returns true if the peer owns shards and none of them can move to another peer.
     fn hand_over_is_stuck(&self, mesh: &MeshState, loads: &Loads, peer: &PeerId) -> bool;
@@ -88,7 +88,7 @@ pub trait Presence: Send + Sync + 'static {
 
 /// The result of a heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Beat {
+pub struct HeartbeatLease {
     /// The time for which the peer may serve, in ms from when it sent the heartbeat. If 0, it must not serve.
     pub lease_ms: u64,
     /// The delay until the next heartbeat, in ms.

@@ -8,7 +8,7 @@ use std::{
 use statemachine::{
     MeshState, ObservePeers, Placement, SetConfig, ShapeNamespace,
     load::{Estimator, Loads, Scorers},
-    presence::{HOTTEST_MAX, Heard, HotShard, Report},
+    presence::{HOTTEST_MAX, HeartbeatState, HotShard, Report},
     rebalance::planner::{Goal, PlanRequest, plan},
     record::{Health, PlanBody},
 };
@@ -74,7 +74,7 @@ impl Scenario {
                 hottest: hottest.collect(),
                 ..Report::default()
             };
-            (peer.id.clone(), Arc::new(Heard::new(START_MS, report)))
+            (peer.id.clone(), Arc::new(HeartbeatState::new(START_MS, report)))
         });
         Estimator::default()
             .observe(mesh, &reports.collect(), &Scorers::default(), START_MS)

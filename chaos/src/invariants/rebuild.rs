@@ -1,6 +1,6 @@
 //! History is sufficient for replication: applied to another cluster's empty state, it reproduces every digest.
 
-use statemachine::{Answer, Entry, Replicated, State, apply};
+use statemachine::{ApplyOutcome, Entry, Replicated, State, apply};
 
 use super::Findings;
 use crate::evidence::Evidence;
@@ -17,7 +17,7 @@ pub(super) fn check(evidence: &Evidence) -> Findings {
             chain: recorded.chain,
         });
         let answer = apply(&mut state, &entry).answer;
-        findings.check(matches!(answer, Answer::Recorded(_)), || {
+        findings.check(matches!(answer, ApplyOutcome::Recorded(_)), || {
             format!("{}: {answer:?}", recorded.unit.position)
         });
         findings.check(state.mesh.digest() == recorded.digest, || {

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use statemachine::{
-    Answer, ClusterId, Command, Conditions, Entry, Hash, Idempotency, InitMesh, MeshId, NodeId, Origin, PatchPeer,
+    ApplyOutcome, ClusterId, Command, Conditions, Entry, Hash, Idempotency, InitMesh, MeshId, NodeId, Origin, PatchPeer,
     PeerId, Position, Proposal, Recorded, RegisterPeer, Revision, Stamp, State, TimelineId, apply,
     record::{Attributes, Overrides, PeerSpec},
 };
@@ -46,7 +46,7 @@ impl HistoryBuilder {
             command: command.into(),
         };
         match apply(&mut self.state, &Entry::Command(Box::new(proposal))).answer {
-            Answer::Recorded(recorded) => {
+            ApplyOutcome::Recorded(recorded) => {
                 self.units.push(recorded.clone());
                 recorded
             }

@@ -7,7 +7,7 @@ use statemachine::{
     ApplyCluster, Batch, BatchItem, BeginFailover, ClusterId, Command, Conditions, EnrollCluster, Entry, Epoch,
     FEATURE_LEVEL, FailoverCause, FinishFailover, Freeze, HandOver, MeshState, NodeId, Origin, RecordProgress, Refusal,
     RegisterPeer, Request, Revision, Seize, SetConfig, State, TimelineId, cluster,
-    presence::{Known, Report},
+    presence::{ReplicatedHealth, Report},
 };
 use tokio::time::{Instant, sleep};
 
@@ -189,7 +189,7 @@ impl Fixture {
         for _ in 0..seconds {
             sleep(Duration::from_secs(1)).await;
             let (known, now_ms) = (
-                Known::of(self.mesh().peer(&peer(0)).unwrap()),
+                ReplicatedHealth::of(self.mesh().peer(&peer(0)).unwrap()),
                 self.node.handle.mesh_time_ms().unwrap(),
             );
             answer = self.loops.hearing().beat(&peer(0), known, now_ms, Report::default());

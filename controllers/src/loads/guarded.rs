@@ -72,7 +72,7 @@ mod tests {
     use statemachine::{
         SetConfig,
         load::Scorer,
-        presence::{Condition, Heard, Report},
+        presence::{Condition, HeartbeatState, Report},
     };
 
     use super::*;
@@ -105,7 +105,7 @@ mod tests {
             ..Report::default()
         };
         let mut reports = Reports::new();
-        reports.insert(peer(0), Arc::new(Heard::new(0, report)));
+        reports.insert(peer(0), Arc::new(HeartbeatState::new(0, report)));
         let (scorers, mut estimator) = (Arc::new(scorers), GuardedEstimator::default());
         for (now_ms, expected_calls, suspended) in [
             (0, 1, &["faulty"][..]),

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Weak};
 
 use api_server::Authenticator;
-use controllers::Hearing;
+use controllers::HeartbeatTracker;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use raft::engine::{Engine, KeyRange, Store};
@@ -21,7 +21,7 @@ pub struct Host {
     pub keys: Arc<dyn Keys>,
     pub auth: Arc<Authenticator>,
     pub clock: Arc<dyn Clock>,
-    pub hearing: Hearing,
+    pub hearing: HeartbeatTracker,
 }
 
 impl fencing::Host for Host {

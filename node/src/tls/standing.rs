@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use rustls::pki_types::CertificateDer;
 
-use raft::env::{PeerIdentity, Standing, Withdraw};
+use raft::env::{PeerIdentity, IdentityStatus, IdentityRevoker};
 
 use super::expiry;
 use crate::certs::{identity, serial};
@@ -37,7 +37,7 @@ struct Connections {
 struct Entry {
     side: Side,
     chain: Vec<CertificateDer<'static>>,
-    withdraw: Withdraw,
+    withdraw: IdentityRevoker,
 }
 
 impl Standings {
@@ -56,7 +56,7 @@ impl Standings {
             .ok_or_else(|| denied("no certificate was presented".to_owned()))?;
         let uri = identity::of_certificate(leaf).map_err(denied)?;
         let not_after = expiry::not_after(leaf).map_err(denied)?;
-        let (withdraw, standing) = Standing::revocable();
+        let (withdraw, standing) = IdentityStatus::revocable();
         let identity = PeerIdentity {
             uri,
             certificate: Bytes::copy_from_slice(leaf),

@@ -11,7 +11,7 @@ use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use parking_lot::Mutex;
 use statemachine::clock::MeshClock;
 use statemachine::codec::{self, Format};
-use statemachine::{Answer, Entry, NodeId, Proposal, Recorded, Rejection, Request, Revision, Role, Stamp};
+use statemachine::{ApplyOutcome, Entry, NodeId, Proposal, Recorded, Rejection, Request, Revision, Role, Stamp};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -58,20 +58,20 @@ pub struct Committed {
     /// Its log index.
     pub log_index: u64,
     /// The result of applying it.
-    pub answer: Answer,
+    pub answer: ApplyOutcome,
 }
 
 impl Committed {
     /// Returns the recorded unit, which rejected commands also have. `None` for entries that get no revision.
     pub fn unit(&self) -> Option<&Arc<Recorded>> {
         match &self.answer {
-            Answer::Recorded(unit) => Some(unit),
-            Answer::Refused(_)
-            | Answer::AlreadyHere
-            | Answer::ReplicationRefused(_)
-            | Answer::Cluster(_)
-            | Answer::Batch(_)
-            | Answer::Seed(_) => None,
+            ApplyOutcome::Recorded(unit) => Some(unit),
+            ApplyOutcome::Refused(_)
+            | ApplyOutcome::AlreadyHere
+            | ApplyOutcome::ReplicationRefused(_)
+            | ApplyOutcome::Cluster(_)
+            | ApplyOutcome::Batch(_)
+            | ApplyOutcome::Seed(_) => None,
         }
     }
 }
@@ -246,7 +246,7 @@ impl Proposer {
         let revision = committed.unit().map(|unit| unit.unit.position.revision);
         // Only these two are passed on: they imply a topology, and so nodes that know the message.
         let refused = match committed.answer {
-            Answer::Refused(rejection @ (Rejection::NotActive { .. } | Rejection::HandingOver { .. })) => {
+            ApplyOutcome::Refused(rejection @ (Rejection::NotActive { .. } | Rejection::HandingOver { .. })) => {
                 Some(rejection)
             }
             _ => None,

@@ -9,9 +9,9 @@ impl Handle {
     ///
     /// # Errors
     /// This node has stopped, or is stopping.
-    pub async fn turn(&self) -> Result<(), Error> {
+    pub async fn probe_progress(&self) -> Result<(), Error> {
         self.check_running()?;
-        let turn = self.node.raft.with_state_machine(|_| Box::pin(async {}));
-        turn.await.map_err(|error| self.stopped(error.to_string()))
+        let probe = self.node.raft.with_state_machine(|_| Box::pin(async {}));
+        probe.await.map_err(|error| self.stopped(error.to_string()))
     }
 }

@@ -11,7 +11,7 @@ use crate::consensus::raft::leader_of;
 use crate::error::{Error, Leader, MembershipRefusal};
 use crate::handle::Handle;
 use crate::handle::change::{step_deadline, unfinished};
-use crate::handle::foresee::Change;
+use crate::handle::quorum_check::Change;
 use crate::net::join::{self, JoinError, JoinRequest};
 use crate::server::join::check_new;
 use crate::types::Endpoint;

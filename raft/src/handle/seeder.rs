@@ -2,7 +2,7 @@
 
 use statemachine::backup::{Damage, Decoder, Part};
 use statemachine::seed::{self, Outcome, Refused, Seed, Step, Switched};
-use statemachine::{Answer, Entry, Rejection};
+use statemachine::{ApplyOutcome, Entry, Rejection};
 use tokio::time::Instant;
 
 use crate::error::Error;
@@ -94,8 +94,8 @@ impl Seeder {
         let entry = Entry::Seed(Seed { level, step });
         let committed = self.handle.node.proposer.propose_foreign(&entry, deadline).await?;
         match committed.answer {
-            Answer::Seed(outcome) => Ok((committed.log_index, outcome?)),
-            Answer::Refused(Rejection::FeatureLevelTooLow { needed, current: known }) => {
+            ApplyOutcome::Seed(outcome) => Ok((committed.log_index, outcome?)),
+            ApplyOutcome::Refused(Rejection::FeatureLevelTooLow { needed, current: known }) => {
                 Err(Refused::Level { needed, known }.into())
             }
             other => Err(Error::unavailable(format!("unexpected result of a seed entry: {other:?}")).into()),

@@ -60,7 +60,7 @@ pub(crate) fn may_propose(
 mod tests {
     use statemachine::{
         BeginSession, Command as MeshCommand, Conditions, EndSessions, Hash, MeshId, Origin, PromoteCluster,
-        RecordBackup, Request, Stamp, record::Held,
+        RecordBackup, Request, Stamp, record::SessionScope,
     };
 
     use super::*;
@@ -79,7 +79,7 @@ mod tests {
         };
         let begin = BeginSession {
             id: Hash([1; 32]),
-            held: Held::Admin,
+            held: SessionScope::Admin,
             expires_ms: 1,
         };
         let end = EndSessions {

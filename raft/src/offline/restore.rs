@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use statemachine::backup::{self, Header, Row};
 use statemachine::codec::{self, Format};
-use statemachine::{Answer, Entry, NodeId, Outcome, Position, Proposal, Rejection, State, rows};
+use statemachine::{ApplyOutcome, Entry, NodeId, Outcome, Position, Proposal, Rejection, State, rows};
 
 use crate::consensus::recovery;
 use crate::engine::checksum::seal;
@@ -158,15 +158,15 @@ fn apply_first(state: &mut State, proposal: Proposal) -> Result<Vec<rows::RowCha
     }
     let applied = statemachine::apply(state, &Entry::Command(Box::new(proposal)));
     match applied.answer {
-        Answer::Recorded(unit) => match &unit.unit.outcome {
+        ApplyOutcome::Recorded(unit) => match &unit.unit.outcome {
             Outcome::Rejected(rejection) => Err(RestoreError::Rejected(rejection.clone())),
             Outcome::Applied { .. } | Outcome::Staged { .. } | Outcome::Replayed { .. } => Ok(applied.rows),
         },
-        Answer::Refused(rejection) => Err(RestoreError::Rejected(rejection)),
-        Answer::AlreadyHere
-        | Answer::ReplicationRefused(_)
-        | Answer::Cluster(_)
-        | Answer::Batch(_)
-        | Answer::Seed(_) => Err(EngineError::corrupt("backup", "the restore command returned an unexpected result").into()),
+        ApplyOutcome::Refused(rejection) => Err(RestoreError::Rejected(rejection)),
+        ApplyOutcome::AlreadyHere
+        | ApplyOutcome::ReplicationRefused(_)
+        | ApplyOutcome::Cluster(_)
+        | ApplyOutcome::Batch(_)
+        | ApplyOutcome::Seed(_) => Err(EngineError::corrupt("backup", "the restore command returned an unexpected result").into()),
     }
 }

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use openraft::EntryPayload;
 use openraft::entry::RaftEntry;
 use statemachine::codec::{self, Format};
-use statemachine::{Answer, Entry, NodeId, Origin, Position, Proposal, RecoverMesh, Stamp, State, TimelineId, cluster};
+use statemachine::{ApplyOutcome, Entry, NodeId, Origin, Position, Proposal, RecoverMesh, Stamp, State, TimelineId, cluster};
 
 use crate::consensus::recovery;
 use crate::engine::checksum::seal;
@@ -29,7 +29,7 @@ const SCAN_ROWS: usize = 64;
 
 /// The membership and log position of a stopped node.
 #[derive(Debug)]
-pub struct Standing {
+pub struct OfflineNode {
     /// The voters.
     pub voters: BTreeSet<NodeId>,
     /// Every member, learners included.
@@ -52,7 +52,7 @@ pub struct Standing {
 
 /// The operator, time and reason of a recovery.
 #[derive(Debug, Clone)]
-pub struct Recovered {
+pub struct RecoveryRequest {
     /// Recorded in both audit trails.
     pub origin: Origin,
     /// The random id of the new timeline.
@@ -61,7 +61,7 @@ pub struct Recovered {
     pub wall_ms: u64,
 }
 
-impl Standing {
+impl OfflineNode {
     /// Reads both stores of a stopped node in full. Blocks, and changes neither log entries nor state.
     ///
     /// # Errors
@@ -84,7 +84,7 @@ impl Standing {
                 EntryPayload::Normal(command) => {
                     let entry = codec::decode(Format::Entry, &command.0)
                         .map_err(|error| EngineError::undecodable("table log", &error))?;
-                    is_seeded |= matches!(statemachine::apply(&mut state, &entry).answer, Answer::Seed(Ok(_)));
+                    is_seeded |= matches!(statemachine::apply(&mut state, &entry).answer, ApplyOutcome::Seed(Ok(_)));
                 }
             }
             Ok(())
@@ -115,7 +115,7 @@ impl Standing {
     ///
     /// # Errors
     /// The disk failed, or `own` is not a member, in which case nothing was changed.
-    pub fn force_single(&self, log: &dyn Engine, own: &Identity, recovered: Recovered) -> Result<(), EngineError> {
+    pub fn force_single(&self, log: &dyn Engine, own: &Identity, recovered: RecoveryRequest) -> Result<(), EngineError> {
         let Some(endpoint) = self.members.get(&own.node) else {
             return Err(EngineError::Foreign {
                 place: "log store".to_owned(),
@@ -143,8 +143,8 @@ impl Standing {
     }
 
     /// Returns the entries that record the recovery in both trails, and list the lost nodes as removed.
-    fn entries(&self, own: &Identity, recovered: &Recovered) -> Vec<Entry> {
-        let Recovered {
+    fn entries(&self, own: &Identity, recovered: &RecoveryRequest) -> Vec<Entry> {
+        let RecoveryRequest {
             origin,
             timeline,
             wall_ms,

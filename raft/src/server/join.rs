@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
 use statemachine::cluster::{self, InvitationRefused, Outcome};
-use statemachine::{Answer, NodeId, Stamp, audit};
+use statemachine::{ApplyOutcome, NodeId, Stamp, audit};
 use tokio::time::{Instant, timeout_at};
 
 use crate::consensus::propose::Proposer;
@@ -104,12 +104,12 @@ async fn invited(
     };
     let committed = proposer.propose_cluster(command, deadline).await;
     match committed.map_err(|e| e.to_string())?.answer {
-        Answer::Cluster(Outcome::Applied | Outcome::Unchanged) => {}
-        Answer::Cluster(Outcome::NodeRemoved) => {
+        ApplyOutcome::Cluster(Outcome::Applied | Outcome::Unchanged) => {}
+        ApplyOutcome::Cluster(Outcome::NodeRemoved) => {
             let detail = format!("node {node} was removed for good");
             return Ok(Err((JoinRefusal::NodeRemoved, detail)));
         }
-        Answer::Cluster(Outcome::NotInvited(why)) => return Ok(Err(join_refusal(why, node))),
+        ApplyOutcome::Cluster(Outcome::NotInvited(why)) => return Ok(Err(join_refusal(why, node))),
         other => return Err(format!("unexpected result of the admission: {other:?}")),
     }
     match check_new(raft, &proposer.publisher, node, endpoint) {

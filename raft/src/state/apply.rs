@@ -9,7 +9,7 @@ use openraft::storage::ApplyResponder;
 use statemachine::codec::{self, Format};
 use statemachine::rows::ROWS_USUAL;
 use statemachine::seed::Step;
-use statemachine::{Answer, Entry, FEATURE_LEVEL, Recorded, Role, State, TimelineId};
+use statemachine::{ApplyOutcome, Entry, FEATURE_LEVEL, Recorded, Role, State, TimelineId};
 
 use crate::engine::checksum::seal;
 use crate::engine::{Batch, Durability, Engine, EngineError, Table};
@@ -110,7 +110,7 @@ impl Applier {
             return Ok(());
         }
         self.unflushed_bytes += bytes;
-        let units = answers.iter().flat_map(Answer::units).cloned().collect();
+        let units = answers.iter().flat_map(ApplyOutcome::units).cloned().collect();
         let done = items.drain(..answers.len()).zip(answers);
         let answers = done.filter_map(|((_, responder), answer)| Some((responder?, Some(answer))));
         self.publish(units, answers);
@@ -121,7 +121,7 @@ impl Applier {
     fn publish(
         &self,
         units: Vec<Arc<Recorded>>,
-        answers: impl IntoIterator<Item = (ApplyResponder<TypeConfig>, Option<Answer>)>,
+        answers: impl IntoIterator<Item = (ApplyResponder<TypeConfig>, Option<ApplyOutcome>)>,
     ) {
         self.publisher
             .publish(self.state.clone(), self.applied, self.history(), units);
@@ -131,7 +131,7 @@ impl Applier {
     }
 
     /// Runs the state machine on one entry, and adds its rows to the batch.
-    fn run(&mut self, entry: &Entry, log_index: u64, batch: &mut Batch) -> Answer {
+    fn run(&mut self, entry: &Entry, log_index: u64, batch: &mut Batch) -> ApplyOutcome {
         let span = self.publisher.traces().applying(entry, log_index);
         let applied = span.in_scope(|| statemachine::apply(&mut self.state, entry));
         for row in applied.rows {
@@ -160,7 +160,7 @@ impl Applier {
         entry: &LogEntry,
         batch: &mut Batch,
         units: &mut Vec<Arc<Recorded>>,
-    ) -> Result<Option<Answer>, EngineError> {
+    ) -> Result<Option<ApplyOutcome>, EngineError> {
         let log_id = entry.log_id();
         match entry.payload() {
             EntryPayload::Blank => Ok(None),
@@ -184,12 +184,12 @@ impl Applier {
                     });
                 }
                 let answer = self.run(&decoded, log_id.index, batch);
-                if let (Entry::Seed(seed), Answer::Seed(Ok(_))) = (decoded, &answer) {
+                if let (Entry::Seed(seed), ApplyOutcome::Seed(Ok(_))) = (decoded, &answer) {
                     if matches!(seed.step, Step::Finish { .. }) {
                         // The switch reads the rows of earlier entries.
                         self.write(std::mem::take(batch))?;
                     }
-                    return Ok(Some(Answer::Seed(self.seed(log_id.index, seed.step, batch)?)));
+                    return Ok(Some(ApplyOutcome::Seed(self.seed(log_id.index, seed.step, batch)?)));
                 }
                 let known = units.len();
                 units.extend(answer.units().cloned());

@@ -29,7 +29,7 @@ impl fmt::Display for Command {
 
 /// The result of apply, for the proposer on the same node.
 #[derive(Clone, Debug, Default)]
-pub struct Reply(pub(crate) Option<statemachine::Answer>);
+pub struct Reply(pub(crate) Option<statemachine::ApplyOutcome>);
 
 /// openraft requires serde on all its types, although replies never leave the process and entries have their own
 /// encoding.

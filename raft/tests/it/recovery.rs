@@ -4,21 +4,21 @@ use std::time::Duration;
 
 use meshkit_raft::Handle;
 use meshkit_raft::engine::Table;
-use meshkit_raft::single::{Recovered, Standing};
+use meshkit_raft::single::{RecoveryRequest, OfflineNode};
 use meshkit_raft::testing::{self, Disks, Network, config, identity};
 use statemachine::{NodeId, Origin, TimelineId};
 
 use crate::snapshots::{purged, short_log};
 use crate::world::{World, register, soon};
 
-fn read(disks: &Disks, node: u64) -> Standing {
+fn read(disks: &Disks, node: u64) -> OfflineNode {
     let engines = disks.open();
-    let standing = Standing::read(&*engines.log, &*engines.state, &identity(node));
+    let standing = OfflineNode::read(&*engines.log, &*engines.state, &identity(node));
     standing.expect("a log that can be read")
 }
 
 fn recover(disks: &Disks, node: u64) {
-    let recovered = Recovered {
+    let recovered = RecoveryRequest {
         origin: Origin {
             actor: "alice".into(),
             ..Origin::default()

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use meshkit_raft::env::{Clock, PeerIdentity, Purpose, Standing, Target};
+use meshkit_raft::env::{Clock, PeerIdentity, Purpose, IdentityStatus, Target};
 use meshkit_raft::testing::{Network, SystemClock, config, endpoint, identity};
 use meshkit_raft::{Handle, RefusalCode};
 use statemachine::NodeId;
@@ -151,7 +151,7 @@ async fn reads(node: &Handle) -> Result<(), meshkit_raft::Error> {
 async fn connections_of_an_untrusted_authority_are_replaced_and_nothing_fails() {
     let mut world = World::start(1, config()).await;
     let (one, two) = (identity(1).uri_of(NodeId(1)), identity(2).uri_of(NodeId(2)));
-    let (withdraw, standing) = Standing::revocable();
+    let (withdraw, standing) = IdentityStatus::revocable();
     world.network.vouch(PeerIdentity {
         standing,
         ..PeerIdentity::stated(&*two)

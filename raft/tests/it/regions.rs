@@ -17,7 +17,7 @@ use statemachine::backup::{Decoder, Encoder, Header, Part, Row};
 use statemachine::record::{ClusterSpec, Fencing};
 use statemachine::seed::Switched;
 use statemachine::{
-    Answer, ApplyCluster, Batch, BatchItem, ClusterId, Command, EnrollCluster, FEATURE_LEVEL, NodeId, Outcome, Seize,
+    ApplyOutcome, ApplyCluster, Batch, BatchItem, ClusterId, Command, EnrollCluster, FEATURE_LEVEL, NodeId, Outcome, Seize,
     Stamp, TimelineId, cluster, next_epoch,
 };
 use tokio::time::{Instant, sleep};
@@ -205,7 +205,7 @@ async fn write(leader: &Handle, peers: Range<usize>) {
 }
 
 /// Proposes the units that `to` lacks.
-async fn stream(from: &Handle, to: &Handle) -> Answer {
+async fn stream(from: &Handle, to: &Handle) -> ApplyOutcome {
     let units = from
         .view()
         .raw_units(to.view().position().revision.next(), 1000, 1 << 20)

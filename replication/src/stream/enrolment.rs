@@ -8,7 +8,7 @@ use raft::{Error, View};
 use statemachine::cluster::AlarmKind;
 use statemachine::record::Enrolled;
 use statemachine::{
-    Answer, ClusterId, Command, Conditions, EnrollCluster, Origin, Outcome, Proposal, RecordProgress, Rejection, seed,
+    ApplyOutcome, ClusterId, Command, Conditions, EnrollCluster, Origin, Outcome, Proposal, RecordProgress, Rejection, seed,
 };
 use tokio::time::{Instant, sleep};
 
@@ -183,13 +183,13 @@ impl Stream {
 }
 
 /// A refusal without a revision is transient: the mesh is frozen, or has no lease.
-fn outcome(answer: Answer) -> Result<Result<(), Rejection>, Error> {
+fn outcome(answer: ApplyOutcome) -> Result<Result<(), Rejection>, Error> {
     match answer {
-        Answer::Recorded(recorded) => Ok(match &recorded.unit.outcome {
+        ApplyOutcome::Recorded(recorded) => Ok(match &recorded.unit.outcome {
             Outcome::Rejected(rejection) => Err(rejection.clone()),
             Outcome::Applied { .. } | Outcome::Replayed { .. } | Outcome::Staged { .. } => Ok(()),
         }),
-        Answer::Refused(rejection) => Err(Error::unavailable(rejection.detail())),
+        ApplyOutcome::Refused(rejection) => Err(Error::unavailable(rejection.detail())),
         _ => Err(Error::unavailable("the command took no revision")),
     }
 }

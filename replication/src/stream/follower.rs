@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use statemachine::codec::{self, Format};
-use statemachine::{Answer, Batch, BatchItem, ClusterId, Epoch, Role, Stamp, cluster};
+use statemachine::{ApplyOutcome, Batch, BatchItem, ClusterId, Epoch, Role, Stamp, cluster};
 use tokio::time::{Instant, sleep};
 
 use super::flow::{self, Credit};
@@ -343,12 +343,12 @@ impl Stream {
     }
 }
 
-fn check(answer: &Answer) -> Result<(), Failure> {
+fn check(answer: &ApplyOutcome) -> Result<(), Failure> {
     match answer {
-        Answer::Recorded(_) | Answer::AlreadyHere => Ok(()),
-        Answer::Batch(answers) => answers.iter().try_for_each(check),
-        Answer::ReplicationRefused(refused) => Err(Failure::Fault(refused.to_string())),
-        Answer::Refused(rejection) => Err(Failure::Other(rejection.detail())),
-        Answer::Cluster(_) | Answer::Seed(_) => Err(Failure::unexpected()),
+        ApplyOutcome::Recorded(_) | ApplyOutcome::AlreadyHere => Ok(()),
+        ApplyOutcome::Batch(answers) => answers.iter().try_for_each(check),
+        ApplyOutcome::ReplicationRefused(refused) => Err(Failure::Fault(refused.to_string())),
+        ApplyOutcome::Refused(rejection) => Err(Failure::Other(rejection.detail())),
+        ApplyOutcome::Cluster(_) | ApplyOutcome::Seed(_) => Err(Failure::unexpected()),
     }
 }

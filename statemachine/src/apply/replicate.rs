@@ -2,17 +2,17 @@
 
 use std::sync::Arc;
 
-use super::{Answer, commit_command};
+use super::{ApplyOutcome, commit_command};
 use crate::{
     Batch, BatchItem, Hash, Position, Record, ReplicationRefused, Role, State, TimelineId, Unit, audit, rows::RowChange,
 };
 
 /// Applies a batch's items in order, up to and including the first refused unit.
-pub(super) fn batch(state: &mut State, batch: &Batch, rows: &mut Vec<RowChange>) -> Vec<Answer> {
+pub(super) fn batch(state: &mut State, batch: &Batch, rows: &mut Vec<RowChange>) -> Vec<ApplyOutcome> {
     items(state, &batch.entries, batch.needed_level(), rows)
 }
 
-fn items(state: &mut State, entries: &[BatchItem], level: u32, rows: &mut Vec<RowChange>) -> Vec<Answer> {
+fn items(state: &mut State, entries: &[BatchItem], level: u32, rows: &mut Vec<RowChange>) -> Vec<ApplyOutcome> {
     let (before, rows_before) = (state.clone(), rows.len());
     let mut answers = Vec::with_capacity(entries.len());
     for (at, item) in entries.iter().enumerate() {
@@ -22,17 +22,17 @@ fn items(state: &mut State, entries: &[BatchItem], level: u32, rows: &mut Vec<Ro
         };
         match &answer {
             // The digest is known only after the commit. Redoing the prefix here avoids a clone for every unit.
-            Answer::Recorded(recorded) if expected.is_some_and(|digest| digest != recorded.digest) => {
+            ApplyOutcome::Recorded(recorded) if expected.is_some_and(|digest| digest != recorded.digest) => {
                 *state = before;
                 rows.truncate(rows_before);
                 answers = items(state, &entries[..at], level, rows);
                 let revision = recorded.unit.position.revision;
-                answers.push(Answer::ReplicationRefused(ReplicationRefused::DigestDiffers {
+                answers.push(ApplyOutcome::ReplicationRefused(ReplicationRefused::DigestDiffers {
                     revision,
                 }));
                 break;
             }
-            Answer::ReplicationRefused(_) => {
+            ApplyOutcome::ReplicationRefused(_) => {
                 answers.push(answer);
                 break;
             }
@@ -43,11 +43,11 @@ fn items(state: &mut State, entries: &[BatchItem], level: u32, rows: &mut Vec<Ro
 }
 
 /// Applies one unit without running its handler. `level` is the highest feature level that the unit may set.
-pub(super) fn apply_unit(state: &mut State, bytes: &[u8], chain: Hash, level: u32, rows: &mut Vec<RowChange>) -> Answer {
+pub(super) fn apply_unit(state: &mut State, bytes: &[u8], chain: Hash, level: u32, rows: &mut Vec<RowChange>) -> ApplyOutcome {
     match check_unit(state, bytes, chain, level) {
-        Ok(Some(unit)) => Answer::Recorded(Arc::new(state.mesh.commit(unit, bytes.to_vec(), rows))),
-        Ok(None) => Answer::AlreadyHere,
-        Err(refused) => Answer::ReplicationRefused(refused),
+        Ok(Some(unit)) => ApplyOutcome::Recorded(Arc::new(state.mesh.commit(unit, bytes.to_vec(), rows))),
+        Ok(None) => ApplyOutcome::AlreadyHere,
+        Err(refused) => ApplyOutcome::ReplicationRefused(refused),
     }
 }
 

@@ -12,7 +12,7 @@ use crate::{
 
 /// An inconsistency in a backup whose bytes are intact.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Wrong {
+pub enum VerifyError {
     /// A newer release wrote the backup.
     #[error("it has feature level {level}, and this program supports up to {FEATURE_LEVEL}: use a newer one")]
     TooNew {
@@ -41,7 +41,7 @@ pub enum Wrong {
     Header(&'static str),
 }
 
-impl Wrong {
+impl VerifyError {
     /// Returns true if the backup comes from another release and is not known to be damaged.
     #[must_use]
     pub fn is_of_another_release(&self) -> bool {
@@ -113,11 +113,11 @@ impl Check {
     ///
     /// # Errors
     /// The part is inconsistent with earlier parts.
-    pub fn part(&mut self, part: &Part) -> Result<(), Wrong> {
+    pub fn part(&mut self, part: &Part) -> Result<(), VerifyError> {
         match part {
             Part::Header(header) => {
                 if header.feature_level > FEATURE_LEVEL {
-                    return Err(Wrong::TooNew {
+                    return Err(VerifyError::TooNew {
                         level: header.feature_level,
                     });
                 }
@@ -133,12 +133,12 @@ impl Check {
     ///
     /// # Errors
     /// The rows are inconsistent, or do not match the header.
-    pub fn finish(self, end: End) -> Result<Checked, Wrong> {
-        let header = self.header.ok_or(Wrong::Header("absence"))?;
+    pub fn finish(self, end: End) -> Result<Checked, VerifyError> {
+        let header = self.header.ok_or(VerifyError::Header("absence"))?;
         let state = self.loader.finish(Some(&header.head))?;
         let mesh = &state.mesh;
         let again = Header::of(&state, header.cluster.clone(), header.created_wall_ms);
-        let again = again.ok_or(Wrong::Header("mesh"))?;
+        let again = again.ok_or(VerifyError::Header("mesh"))?;
         for (what, same) in [
             ("mesh", again.mesh == header.mesh),
             ("position", again.position == header.position),
@@ -150,13 +150,13 @@ impl Check {
             ("digest", again.digest == header.digest),
         ] {
             if !same {
-                return Err(Wrong::Header(what));
+                return Err(VerifyError::Header(what));
             }
         }
-        let first_revision = self.first_revision.ok_or(Wrong::Header("history"))?;
+        let first_revision = self.first_revision.ok_or(VerifyError::Header("history"))?;
         if first_revision != header.floor {
             let why = format!("history should begin at revision {}", header.floor);
-            return Err(Wrong::Chain {
+            return Err(VerifyError::Chain {
                 revision: first_revision,
                 why,
             });
@@ -176,18 +176,18 @@ impl Check {
         Ok(Checked { contents, state })
     }
 
-    fn row(&mut self, row: &Row) -> Result<(), Wrong> {
-        let table = row.table().ok_or(Wrong::Table)?;
-        let place = TABLES.iter().position(|known| *known == table).ok_or(Wrong::Table)?;
+    fn row(&mut self, row: &Row) -> Result<(), VerifyError> {
+        let table = row.table().ok_or(VerifyError::Table)?;
+        let place = TABLES.iter().position(|known| *known == table).ok_or(VerifyError::Table)?;
         let here = (place, row.key.clone());
         if self.last.as_ref().is_some_and(|last| *last >= here) {
-            return Err(Wrong::Order(table));
+            return Err(VerifyError::Order(table));
         }
         self.last = Some(here);
         match table {
             Table::Records => self.checkpoint(row),
             Table::History => self.unit(row)?,
-            Table::Index | Table::Cluster => return Err(Wrong::Table),
+            Table::Index | Table::Cluster => return Err(VerifyError::Table),
         }
         Ok(self.loader.row(table, &row.key, &row.value)?)
     }
@@ -202,7 +202,7 @@ impl Check {
         }
     }
 
-    fn unit(&mut self, row: &Row) -> Result<(), Wrong> {
+    fn unit(&mut self, row: &Row) -> Result<(), VerifyError> {
         let recorded = Recorded::decode(&row.value).map_err(|error| {
             let key = row.key.iter().map(|byte| format!("{byte:02x}")).collect();
             let table = Table::History;
@@ -210,7 +210,7 @@ impl Check {
         })?;
         let position = recorded.unit.position;
         let revision = position.revision;
-        let broken = |why: String| Err(Wrong::Chain { revision, why });
+        let broken = |why: String| Err(VerifyError::Chain { revision, why });
         if row.key != rows::history_key(revision) {
             return broken("it is stored under another revision".to_owned());
         }

@@ -15,7 +15,7 @@ use crate::{
     plan::{
         holders::Holders,
         room::Running,
-        shards::{Standing, is_first_placement, is_heard, standing},
+        shards::{PlacementStatus, is_first_placement, is_heard, placement_status},
     },
     record::{
         Cause, FencingToken, HandOff, Health, Kind, Move, MoveStep, Peer, PeerStatus, Shard, ShardId, ShardStatus,
@@ -417,7 +417,7 @@ fn note_silent_target(view: &View<'_>, shard: &Shard, target: &Peer) {
 
 /// Returns the reason why a peer cannot take the shard, or `None` if it can.
 fn cannot_hold(view: &View<'_>, shard: &Shard, target: &Peer) -> Option<&'static str> {
-    if standing(target) != Standing::Takes {
+    if placement_status(target) != PlacementStatus::Takes {
         return Some(match target.status {
             PeerStatus::Active if target.is_starting() => "not alive yet",
             PeerStatus::Active => target.health.word(),

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::with_progress;
 use crate::{
     Effects, Handler, PeerId, Record, Rejection, View,
-    plan::shards::{Standing, standing},
+    plan::shards::{PlacementStatus, placement_status},
     record::{Kind, Shard, ShardId, ShardStatus},
 };
 
@@ -60,9 +60,9 @@ impl Handler for PlaceCopies {
                     .mesh
                     .peer(peer)
                     .filter(|peer| namespace.is_some_and(|namespace| namespace.admits(peer)));
-                let standing = admitted.map(standing);
-                standing == Some(Standing::Takes)
-                    || (standing == Some(Standing::Keeps) && before.replicas.contains(peer))
+                let placement_status = admitted.map(placement_status);
+                placement_status == Some(PlacementStatus::Takes)
+                    || (placement_status == Some(PlacementStatus::Keeps) && before.replicas.contains(peer))
             };
             let mut all: Vec<&PeerId> = before.owner.iter().chain(copies).collect();
             all.sort_unstable();

@@ -16,7 +16,7 @@ use crate::{
     Effects, Event, Handler, NamespaceId, OperationId, Record, Rejection, Rule, View, check,
     plan::{
         reshape::moved,
-        shards::{Standing, standing},
+        shards::{PlacementStatus, placement_status},
     },
     record::{Kind, Namespace, NamespacePhase, NamespaceSpec, Operation, OperationState, Phase, Target},
     rejection::percent,
@@ -168,7 +168,7 @@ impl ReshapeNamespace {
             !view
                 .mesh
                 .peer(to)
-                .is_some_and(|peer| standing(peer) == Standing::Takes && namespace.admits(peer))
+                .is_some_and(|peer| placement_status(peer) == PlacementStatus::Takes && namespace.admits(peer))
         });
         let refused = unfit.map(|peer| Rejection::TargetUnfit {
             peer: peer.clone(),

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::room;
 use crate::{
     Effects, Handler, Hash, Record, Rejection, Rule, View, check,
-    record::{Approvers, Held, Kind, Meta, Session},
+    record::{Approvers, SessionScope, Kind, Meta, Session},
 };
 
 /// Maximum number of sessions per subject. Beginning another ends the oldest.
@@ -25,7 +25,7 @@ pub struct BeginSession {
     /// SHA-256 of the secret that only the browser has.
     pub id: Hash,
     /// The requester's scopes.
-    pub held: Held,
+    pub held: SessionScope,
     /// Expiry in ms since 1970, by the clock of the node that received the request.
     pub expires_ms: u64,
 }

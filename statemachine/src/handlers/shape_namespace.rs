@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::{on_namespace, reshape_namespace::cancel_reshape};
 use crate::{
     Effects, Event, Handler, NamespaceId, OperationId, PeerId, Record, Rejection, View,
-    plan::shards::{Standing, standing},
+    plan::shards::{PlacementStatus, placement_status},
     presence::Terms,
     record::{
         Health, Kind, Meta, Namespace, NamespacePhase, Operation, OperationState, Phase, Shard, ShardId, ShardStatus,
@@ -55,7 +55,7 @@ impl ShapeNamespace {
         let takes = |peer: &PeerId| {
             view.mesh
                 .peer(peer)
-                .is_some_and(|peer| standing(peer) == Standing::Takes && namespace.admits(peer))
+                .is_some_and(|peer| placement_status(peer) == PlacementStatus::Takes && namespace.admits(peer))
         };
         self.placements.iter().all(|placement| {
             let mut all: Vec<&PeerId> = placement.owner.iter().chain(&placement.replicas).collect();

@@ -6,7 +6,7 @@ use super::{Exclusion, Scorer, pools::Pools, scorer::lower_median};
 use crate::{
     MeshState, PeerId,
     plan::shards::about_to_drain,
-    presence::{Condition, Heard, Known, Report, Reports},
+    presence::{Condition, HeartbeatState, ReplicatedHealth, Report, Reports},
     record::{Health, Peer, PeerStatus},
 };
 
@@ -22,7 +22,7 @@ const LOAD_ALWAYS_PLAUSIBLE: u64 = 1_000_000;
 /// One peer's record and latest report.
 pub(super) struct PeerInput<'a> {
     pub peer: &'a Peer,
-    pub heard: Option<&'a Heard>,
+    pub heard: Option<&'a HeartbeatState>,
     /// True if the report has not been sampled yet.
     pub is_new: bool,
     pub shards: u64,
@@ -70,7 +70,7 @@ fn absence(
     if peer.health == Health::Dead {
         return Some(Exclusion::Dead);
     }
-    if Known::of(peer).going || about_to_drain.contains(&peer.id) {
+    if ReplicatedHealth::of(peer).going || about_to_drain.contains(&peer.id) {
         return Some(Exclusion::Draining);
     }
     match condition {

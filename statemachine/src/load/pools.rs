@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use crate::{
     MeshState, NamespaceId,
     plan::holders::{Holders, HoldersKey},
-    presence::Known,
+    presence::ReplicatedHealth,
     record::{Health, Namespace, NamespaceSpec, Peer, StrategyKind},
 };
 
@@ -19,7 +19,7 @@ pub fn eligible_owners(mesh: &MeshState, namespace: &Namespace) -> Vec<usize> {
     let peers = mesh.peers_after(None).map(|peer| &**peer).enumerate();
     let mut selected: Vec<(usize, &Peer)> = peers.filter(|(_, peer)| holders.include(peer)).collect();
     if let Some(region) = preferred_region(spec) {
-        let stays = |peer: &Peer| peer.health != Health::Dead && !Known::of(peer).going;
+        let stays = |peer: &Peer| peer.health != Health::Dead && !ReplicatedHealth::of(peer).going;
         if selected
             .iter()
             .any(|(_, peer)| peer.spec.region == region && stays(peer))

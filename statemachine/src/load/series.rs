@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     NamespaceId, PeerId, Revision,
-    presence::{Heard, HotShard, Terms},
+    presence::{HeartbeatState, HotShard, Terms},
     record::{Health, ShardId},
 };
 
@@ -216,7 +216,7 @@ impl Series {
 }
 
 /// Returns true if a report describes the shards that the peer has had since its last move.
-fn covers(heard: &Heard, last_move: LastMove, terms: Terms) -> bool {
+fn covers(heard: &HeartbeatState, last_move: LastMove, terms: Terms) -> bool {
     let seen = heard.report.seen_revision;
     // Peers without the SDK may send no revision, or always the same.
     let wait_ms = if seen == Revision(0) || seen >= last_move.revision {

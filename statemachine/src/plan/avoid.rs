@@ -19,7 +19,7 @@ const BACKOFF_MAX_MS: u64 = 300_000;
 
 /// Tracks moves, and backs off from peers to which they failed.
 #[derive(Debug, Default, Clone)]
-pub struct Avoid {
+pub struct MoveBackoff {
     seen: BTreeMap<ShardId, TrackedMove>,
     backoffs: BTreeMap<PeerId, Backoff>,
 }
@@ -84,7 +84,7 @@ impl TrackedMove {
     }
 }
 
-impl Avoid {
+impl MoveBackoff {
     /// Updates the backoffs from the outcomes of tracked moves, and tracks the moves that are running now.
     pub fn look(&mut self, mesh: &MeshState, now_ms: u64) {
         let seen = std::mem::take(&mut self.seen);
@@ -118,7 +118,7 @@ impl Avoid {
         }
     }
 
-    /// Tracks moves that are about to begin, because they may end before the next call of [`Avoid::look`].
+    /// Tracks moves that are about to begin, because they may end before the next call of [`MoveBackoff::look`].
     pub fn expect(&mut self, mesh: &MeshState, moves: &[Begin]) {
         for (id, epoch, to, _) in moves {
             let Some(shard) = mesh.shard(id) else { continue };

@@ -7,12 +7,12 @@ use std::{
 };
 
 use super::{
-    avoid::Avoid,
+    avoid::MoveBackoff,
     by_load::{heaviest_first, ready},
     hand_over::is_handing_over,
     holders::HoldersKey,
     room::{Begin, Running},
-    shards::{Members, Purpose, Standing, about_to_drain, is_first_placement, is_served, keeps, layout, standing},
+    shards::{Members, Purpose, PlacementStatus, about_to_drain, is_first_placement, is_served, keeps, layout, placement_status},
     targets::{Projection, Readiness, Targets},
 };
 use crate::{
@@ -80,7 +80,7 @@ pub fn has_homeless(mesh: &MeshState) -> bool {
 
 /// Returns the shards that need another owner or copy by the replicated state, some of them more than once.
 fn homeless(mesh: &MeshState) -> impl Iterator<Item = &ShardId> {
-    let losing = mesh.peers_after(None).filter(|peer| standing(peer) == Standing::Loses);
+    let losing = mesh.peers_after(None).filter(|peer| placement_status(peer) == PlacementStatus::Loses);
     let lost = losing.flat_map(|peer| mesh.owned_by(&peer.id).chain(mesh.copied_by(&peer.id)));
     let short = mesh
         .namespaces_after(None)
@@ -90,7 +90,7 @@ fn homeless(mesh: &MeshState) -> impl Iterator<Item = &ShardId> {
 
 /// Returns the next round for this state, its loads and this mesh time.
 #[must_use]
-pub fn round(mesh: &MeshState, now_ms: u64, avoid: &Avoid, loads: &Loads) -> Round {
+pub fn round(mesh: &MeshState, now_ms: u64, avoid: &MoveBackoff, loads: &Loads) -> Round {
     let ends = mesh.moving().filter_map(|shard| end(mesh, loads, shard, now_ms));
     let mut round = Round {
         end: ends.take(ROUND_MAX).collect(),
@@ -205,7 +205,7 @@ struct MoveScheduler<'a> {
     slow: BTreeSet<PeerId>,
     /// True once a shard of this namespace waits. No later shard may begin.
     blocked: bool,
-    avoid: &'a Avoid,
+    avoid: &'a MoveBackoff,
     /// Peers that got a trial move in this round.
     tried: BTreeSet<PeerId>,
 }

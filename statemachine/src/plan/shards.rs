@@ -40,10 +40,10 @@ impl Members {
     pub fn selected<'a>(peers: impl Iterator<Item = &'a Peer>, heard: bool) -> Self {
         let mut found = Self::default();
         for peer in peers {
-            let takes = match standing(peer) {
-                Standing::Takes => true,
-                Standing::Keeps => false,
-                Standing::Loses => continue,
+            let takes = match placement_status(peer) {
+                PlacementStatus::Takes => true,
+                PlacementStatus::Keeps => false,
+                PlacementStatus::Loses => continue,
             };
             found.ids.push(peer.id.clone());
             found.members.push(Member {
@@ -114,7 +114,7 @@ pub fn about_to_drain(mesh: &MeshState) -> BTreeSet<&PeerId> {
 
 /// A peer's eligibility for shards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Standing {
+pub enum PlacementStatus {
     /// The peer accepts new shards.
     Takes,
     /// The peer keeps its shards, but accepts no new ones.
@@ -125,21 +125,21 @@ pub enum Standing {
 
 /// Derives a peer's eligibility from its status and its health.
 #[must_use]
-pub fn standing(peer: &Peer) -> Standing {
+pub fn placement_status(peer: &Peer) -> PlacementStatus {
     match (peer.status, peer.health) {
-        (PeerStatus::Draining | PeerStatus::Drained, _) | (_, Health::Dead) => Standing::Loses,
-        (PeerStatus::Cordoned, _) | (_, Health::Suspect) => Standing::Keeps,
-        (PeerStatus::Active, _) if peer.is_starting() => Standing::Keeps,
+        (PeerStatus::Draining | PeerStatus::Drained, _) | (_, Health::Dead) => PlacementStatus::Loses,
+        (PeerStatus::Cordoned, _) | (_, Health::Suspect) => PlacementStatus::Keeps,
+        (PeerStatus::Active, _) if peer.is_starting() => PlacementStatus::Keeps,
         // A peer that never sent a heartbeat accepts shards too: by manual move, or if no peer sends any. See
         // `Members::selected`.
-        (PeerStatus::Active, Health::Unknown | Health::Alive) => Standing::Takes,
+        (PeerStatus::Active, Health::Unknown | Health::Alive) => PlacementStatus::Takes,
     }
 }
 
 /// Returns true if a peer may keep its shards.
 #[must_use]
 pub fn keeps(mesh: &MeshState, peer: &PeerId) -> bool {
-    mesh.peer(peer).is_some_and(|peer| standing(peer) != Standing::Loses)
+    mesh.peer(peer).is_some_and(|peer| placement_status(peer) != PlacementStatus::Loses)
 }
 
 /// Returns true if a shard has an owner that is neither dead nor starting.
@@ -173,7 +173,7 @@ pub fn has_eligible_target(mesh: &MeshState, namespace: &NamespaceId, but: &Peer
         if !holders.include(peer) {
             continue;
         }
-        let takes = peer.id != *but && standing(peer) == Standing::Takes && !leaving.contains(&peer.id);
+        let takes = peer.id != *but && placement_status(peer) == PlacementStatus::Takes && !leaving.contains(&peer.id);
         if takes && is_heard(peer) {
             return true;
         }

@@ -8,7 +8,7 @@ use crate::{
 
 /// A peer's health in the replicated state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Known {
+pub struct ReplicatedHealth {
     /// Its health.
     pub health: Health,
     /// Mesh time of its last health transition.
@@ -22,7 +22,7 @@ pub struct Known {
     pub may_serve: bool,
 }
 
-impl Known {
+impl ReplicatedHealth {
     /// Reads the state from the peer's record.
     #[must_use]
     pub fn of(peer: &Peer) -> Self {
@@ -94,7 +94,7 @@ impl Census {
     pub fn of(mesh: &MeshState) -> Self {
         let mut census = Self::default();
         let (mut silent, mut there) = (0_u64, 0_u64);
-        for (_, known) in Known::all(mesh) {
+        for (_, known) in ReplicatedHealth::all(mesh) {
             let stays = u64::from(!known.going);
             match known.health {
                 Health::Unknown => census.unknown += 1,

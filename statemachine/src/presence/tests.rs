@@ -5,7 +5,7 @@ use super::*;
 /// A simulated fleet, with its leader's table and the replicated health.
 struct Fleet {
     table: Table,
-    known: BTreeMap<PeerId, Known>,
+    known: BTreeMap<PeerId, ReplicatedHealth>,
     /// Each peer's lease expiry, by its own clock.
     leases: BTreeMap<PeerId, u64>,
     now_ms: u64,
@@ -14,7 +14,7 @@ struct Fleet {
 
 impl Fleet {
     fn new(peers: usize) -> Self {
-        let unknown = Known {
+        let unknown = ReplicatedHealth {
             health: Health::Unknown,
             since_ms: 0,
             going: false,
@@ -83,8 +83,8 @@ impl Fleet {
     }
 }
 
-fn out(longest_ms: u64, forked_ms: Option<u64>) -> Out {
-    Out { longest_ms, forked_ms }
+fn out(longest_ms: u64, forked_ms: Option<u64>) -> OutstandingLeases {
+    OutstandingLeases { longest_ms, forked_ms }
 }
 
 #[test]
@@ -293,7 +293,7 @@ fn leaving_peer_heartbeat_is_recorded_without_a_lease() {
 fn heartbeat_burst_does_not_revive_a_peer() {
     let terms = Terms::default();
     let (mut table, peer) = (Table::new(terms, 0), PeerId::new("p1").unwrap());
-    let known = Known {
+    let known = ReplicatedHealth {
         health: Health::Dead,
         since_ms: 0,
         going: false,

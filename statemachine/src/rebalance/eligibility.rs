@@ -7,7 +7,7 @@ use crate::{
     MeshState, NamespaceId, PeerId, Stamp,
     plan::{
         holders::Holders,
-        shards::{Standing, about_to_drain, keeps, standing},
+        shards::{PlacementStatus, about_to_drain, keeps, placement_status},
     },
     record::{
         Cause, Guardrail, GuardrailRule, Health, Namespace, NamespacePhase, Peer, PlanPurpose, PlannedMove, Shard,
@@ -62,7 +62,7 @@ impl<'a> Eligibility<'a> {
             )
         });
         let target = mesh.peer(&planned.to).filter(|peer| {
-            holders.include(peer) && standing(peer) == Standing::Takes && !self.about_to_drain.contains(&peer.id)
+            holders.include(peer) && placement_status(peer) == PlacementStatus::Takes && !self.about_to_drain.contains(&peer.id)
         });
         let target = target.ok_or(Obstacle::Skip(SkipReason::TargetUnavailable))?;
         // A rollback restores an earlier placement, so the rules for choosing a new one do not apply.

@@ -7,7 +7,7 @@ use crate::Hash;
 
 /// The scope of a session's owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Held {
+pub enum SessionScope {
     /// No scope.
     Nothing,
     /// `mesh.read`
@@ -31,7 +31,7 @@ pub struct Session {
     /// The session's subject.
     pub subject: String,
     /// The subject's scope when the session began.
-    pub held: Held,
+    pub held: SessionScope,
     /// Expiry, in ms since 1970. Each node checks it against its own clock, as for a token. The record is deleted well
     /// after expiry, by mesh time.
     pub expires_ms: u64,

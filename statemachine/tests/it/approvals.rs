@@ -583,7 +583,7 @@ fn dry_run_reports_required_approvers() {
     let proposal = by(&world, "alice", drain(1));
     let shown = preview(&world.state, &proposal);
     assert_eq!(shown.approvers, Approvers::Admin);
-    let meshkit_statemachine::Answer::Recorded(recorded) = dry_run(&world.state, &proposal) else {
+    let meshkit_statemachine::ApplyOutcome::Recorded(recorded) = dry_run(&world.state, &proposal) else {
         panic!()
     };
     assert!(

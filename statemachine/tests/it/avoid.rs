@@ -7,7 +7,7 @@ use meshkit_statemachine::{
     DrainPeer, EndMoveStep, Hold, HoldShard, PeerId, PlaceCopies, StepEnd,
     load::Loads,
     plan::{
-        avoid::Avoid,
+        avoid::MoveBackoff,
         reconcile::{self, Round},
         simulate::{Node, Scenario},
     },
@@ -31,7 +31,7 @@ enum Response {
 /// A leader's controller, with the number of moves that it began per target.
 #[derive(Default)]
 struct Leader {
-    avoid: Avoid,
+    avoid: MoveBackoff,
     begun: BTreeMap<PeerId, u64>,
 }
 

@@ -148,7 +148,7 @@ mod level_2 {
         SetNamespacePolicy, ShapeNamespace, StepEnd, UndrainPeer,
         load::Loads,
         plan::reshape,
-        record::{Cause, HandOff, Health, Held, NamespacePolicy, NamespaceSpec, Scope, ShardId, StrategyKind},
+        record::{Cause, HandOff, Health, SessionScope, NamespacePolicy, NamespaceSpec, Scope, ShardId, StrategyKind},
     };
 
     use super::*;
@@ -322,7 +322,7 @@ mod level_2 {
         let expires_ms = transcript.world.now_ms + 60_000;
         let begin = |n| BeginSession {
             id: Hash([n; 32]),
-            held: Held::Observe,
+            held: SessionScope::Observe,
             expires_ms,
         };
         for n in 1..=3 {

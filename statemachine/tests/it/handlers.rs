@@ -1,7 +1,7 @@
 //! M1, M2, M5: the effects and rejections of each command.
 
 use meshkit_statemachine::{
-    AdvanceDrain, Answer, CancelOperation, CheckpointAudit, Command, Conditions, CordonPeer, DeregisterPeer, DrainPeer,
+    AdvanceDrain, ApplyOutcome, CancelOperation, CheckpointAudit, Command, Conditions, CordonPeer, DeregisterPeer, DrainPeer,
     Entry, LoadError, NodeId, Outcome, PatchPeer, PatchPeerSpec, Rejection, Revision, UncordonPeer, UndrainPeer, apply,
     cluster,
     record::{Attributes, OperationState, PeerStatus, Phase, Settings},
@@ -380,7 +380,7 @@ fn commands_are_refused_before_initialization() {
     let mut world = World::default();
     let proposal = world.proposal(register(1));
     let answer = world.apply(&Entry::Command(Box::new(proposal)));
-    assert!(matches!(answer, Answer::Refused(Rejection::MeshNotInitialized)));
+    assert!(matches!(answer, ApplyOutcome::Refused(Rejection::MeshNotInitialized)));
     assert!(world.rows.is_empty());
     world.run(init()).unwrap();
     assert_eq!(world.run(init()).unwrap_err().code(), "mesh_initialized");
@@ -429,7 +429,7 @@ fn the_cluster_partition_takes_no_revision_and_stays_out_of_the_digest() {
     );
     let head = world.state.cluster.audit_head();
     let again = apply(&mut world.state, &Entry::Cluster(remove));
-    assert!(matches!(again.answer, Answer::Cluster(cluster::Outcome::Unchanged)));
+    assert!(matches!(again.answer, ApplyOutcome::Cluster(cluster::Outcome::Unchanged)));
     assert_eq!(world.state.cluster.audit_head(), head);
     assert_eq!(world.reload().cluster.audit_head(), head);
     assert!(world.reload().cluster.is_removed(NodeId(3)));

@@ -2,11 +2,11 @@
 //! X1).
 
 use meshkit_statemachine::{
-    AdvanceDrain, Answer, ApplyCluster, BeginSession, CancelOperation, ClusterId, Command, CordonPeer, DemoteCluster,
+    AdvanceDrain, ApplyOutcome, ApplyCluster, BeginSession, CancelOperation, ClusterId, Command, CordonPeer, DemoteCluster,
     DeregisterPeer, DrainPeer, EndSessions, Entry, Hash, LoadError, Loader, NodeId, Outcome, PatchPeer, PromoteCluster,
     Proposal, Record, RecordBackup, Recorded, RecoverMesh, Replicated, ReplicationRefused, RestoreMesh, Revision,
     RollbackConfig, SetConfig, State, TimelineId, UncordonPeer, UndrainPeer, Unit, audit, check, dry_run, preview,
-    record::{ApprovalState, Approvers, ClusterPhase, ClusterSpec, Fencing, Held},
+    record::{ApprovalState, Approvers, ClusterPhase, ClusterSpec, Fencing, SessionScope},
     rows::Table,
 };
 use proptest::prelude::*;
@@ -262,7 +262,7 @@ pub fn command(step: &Step, world: &World) -> Option<Command> {
         Step::EndStaged => meshkit_statemachine::EndStaged {}.into(),
         Step::BeginSession(n) => BeginSession {
             id: Hash([*n; 32]),
-            held: Held::Operate,
+            held: SessionScope::Operate,
             expires_ms: world.now_ms + 60_000,
         }
         .into(),
@@ -322,7 +322,7 @@ proptest! {
     fn rejection_matches_the_failed_check(steps in prop::collection::vec(step(), 1..64)) {
         play(&steps, |before, proposal, _, recorded| {
             let seen = preview(before, proposal);
-            let Answer::Recorded(again) = &seen.answer else { panic!("{:?}", seen.answer) };
+            let ApplyOutcome::Recorded(again) = &seen.answer else { panic!("{:?}", seen.answer) };
             // The preview of a staged request shows its effects after approval.
             if !matches!(recorded.unit.outcome, Outcome::Staged { .. }) {
                 assert_eq!(again.unit, recorded.unit, "collecting checks does not change the unit");
@@ -355,7 +355,7 @@ proptest! {
     fn dry_run_equals_the_commit_at_that_position(steps in prop::collection::vec(step(), 1..64)) {
         play(&steps, |before, proposal, _, recorded| {
             let digest = before.mesh.digest();
-            let Answer::Recorded(preview) = dry_run(before, proposal) else { panic!() };
+            let ApplyOutcome::Recorded(preview) = dry_run(before, proposal) else { panic!() };
             match &recorded.unit.outcome {
                 // The dry run shows the request's effects, not its staging.
                 Outcome::Staged { .. } => assert!(matches!(preview.unit.outcome, Outcome::Applied { .. })),
@@ -427,9 +427,9 @@ proptest! {
         let mut passive = World::default();
         for recorded in units(&world) {
             let entry = Entry::Replicated(Replicated { unit: recorded.bytes.to_vec(), chain: recorded.chain });
-            let Answer::Recorded(repeated) = passive.apply(&entry) else { panic!() };
+            let ApplyOutcome::Recorded(repeated) = passive.apply(&entry) else { panic!() };
             prop_assert_eq!(&*repeated, &recorded);
-            prop_assert!(matches!(passive.apply(&entry), Answer::AlreadyHere), "never applied twice");
+            prop_assert!(matches!(passive.apply(&entry), ApplyOutcome::AlreadyHere), "never applied twice");
         }
         prop_assert_eq!(passive.state.mesh.digest(), world.state.mesh.digest());
         prop_assert_eq!(&passive.rows[&Table::Records], &world.rows[&Table::Records]);
@@ -576,13 +576,13 @@ fn replicated_units_must_continue_the_history() {
         expected: Revision(1),
         found: Revision(2),
     };
-    assert!(matches!(passive.apply(&entry(1)), Answer::ReplicationRefused(refused) if refused == gap));
-    assert!(matches!(passive.apply(&entry(0)), Answer::Recorded(_)));
+    assert!(matches!(passive.apply(&entry(1)), ApplyOutcome::ReplicationRefused(refused) if refused == gap));
+    assert!(matches!(passive.apply(&entry(0)), ApplyOutcome::Recorded(_)));
     let gap = ReplicationRefused::Gap {
         expected: Revision(2),
         found: Revision(4),
     };
-    assert!(matches!(passive.apply(&entry(3)), Answer::ReplicationRefused(refused) if refused == gap));
+    assert!(matches!(passive.apply(&entry(3)), ApplyOutcome::ReplicationRefused(refused) if refused == gap));
     let mut forged = units[1].clone();
     forged.unit.parent.timeline.0 ^= 1;
     let forged = Entry::Replicated(Replicated {
@@ -591,7 +591,7 @@ fn replicated_units_must_continue_the_history() {
     });
     assert!(matches!(
         passive.apply(&forged),
-        Answer::ReplicationRefused(ReplicationRefused::Diverged { .. })
+        ApplyOutcome::ReplicationRefused(ReplicationRefused::Diverged { .. })
     ));
     let mut forged = units[1].clone();
     forged.unit.action = "peers.forged".into();
@@ -601,7 +601,7 @@ fn replicated_units_must_continue_the_history() {
     });
     assert!(matches!(
         passive.apply(&forged),
-        Answer::ReplicationRefused(ReplicationRefused::Damaged(_))
+        ApplyOutcome::ReplicationRefused(ReplicationRefused::Damaged(_))
     ));
     assert_eq!(
         passive.state.mesh.position().revision,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use meshkit_statemachine::{
-    Answer, ChangeNodes, Command, DeleteNamespace, DeregisterPeer, DrainPeerWithTerms, DrainPeers, Entry, Hash, Hold,
+    ApplyOutcome, ChangeNodes, Command, DeleteNamespace, DeregisterPeer, DrainPeerWithTerms, DrainPeers, Entry, Hash, Hold,
     HoldShard, NodeAction, NodeId, Outcome, RollbackConfig, SetConfig, Stamp,
     cluster::{self, MemberKey},
     preview, protection,
@@ -284,7 +284,7 @@ fn a_later_certificate_replaces_a_members_key() {
             key,
         };
         match world.apply(&Entry::Cluster(command)) {
-            Answer::Cluster(outcome) => outcome,
+            ApplyOutcome::Cluster(outcome) => outcome,
             other => panic!("{other:?}"),
         }
     };

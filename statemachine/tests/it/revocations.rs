@@ -6,7 +6,7 @@ use meshkit_statemachine::{
     BeginSession, Command, Hash, LiftRevocation, REVOCATIONS_MAX, RecoverMesh, RestoreMesh, RevokeCredentials,
     TimelineId,
     codec::{self, Format},
-    record::Held,
+    record::SessionScope,
 };
 
 use crate::{
@@ -25,7 +25,7 @@ pub fn lift(subject: &str) -> Command {
 }
 
 fn begin_session(world: &mut World, n: u8) -> Hash {
-    let (id, held, expires_ms) = (Hash([n; 32]), Held::Read, world.now_ms + 60_000);
+    let (id, held, expires_ms) = (Hash([n; 32]), SessionScope::Read, world.now_ms + 60_000);
     world.run(BeginSession { id, held, expires_ms }.into()).unwrap();
     id
 }

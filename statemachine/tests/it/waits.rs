@@ -4,7 +4,7 @@ use meshkit_statemachine::{
     AdvanceDrain, BeginMoves, Check, Command, CordonPeer, DrainPeer, Hold, HoldShard, PlaceCopies, Rejection,
     ShapeNamespace, StepEnd,
     load::Loads,
-    plan::{avoid::Avoid, drain, reconcile},
+    plan::{avoid::MoveBackoff, drain, reconcile},
     preview,
     record::{HandOff, Health, Operation, ShardId},
 };
@@ -43,7 +43,7 @@ fn checks(world: &World, command: Command) -> Vec<Check> {
 /// Begins the moves that the controller would begin now.
 fn begin_moves(world: &mut World) {
     let (moves, operation) = (
-        reconcile::round(&world.state.mesh, world.now_ms, &Avoid::default(), &Loads::default()).begin,
+        reconcile::round(&world.state.mesh, world.now_ms, &MoveBackoff::default(), &Loads::default()).begin,
         None,
     );
     world.run(BeginMoves { moves, operation }.into()).unwrap();

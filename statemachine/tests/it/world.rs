@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use meshkit_statemachine::{
-    self as sm, Answer, CheckpointAudit, ClusterId, Command, Conditions, Entry, FEATURE_LEVEL, Hash, Idempotency,
+    self as sm, ApplyOutcome, CheckpointAudit, ClusterId, Command, Conditions, Entry, FEATURE_LEVEL, Hash, Idempotency,
     InitMesh, LoadError, Loader, MeshId, NodeId, Origin, Outcome, PeerId, Proposal, Recorded, RegisterPeer, Rejection,
     Revision, Stamp, State, TimelineId,
     record::{Attributes, PeerSpec, Settings},
@@ -94,7 +94,7 @@ impl World {
         }
     }
 
-    pub fn apply(&mut self, entry: &Entry) -> Answer {
+    pub fn apply(&mut self, entry: &Entry) -> ApplyOutcome {
         let applied = sm::apply(&mut self.state, entry);
         for row in applied.rows {
             let table = self.rows.entry(row.table).or_default();
@@ -108,7 +108,7 @@ impl World {
 
     pub fn propose(&mut self, proposal: Proposal) -> Arc<Recorded> {
         match self.apply(&Entry::Command(Box::new(proposal))) {
-            Answer::Recorded(recorded) => recorded,
+            ApplyOutcome::Recorded(recorded) => recorded,
             answer => panic!("{answer:?}"),
         }
     }

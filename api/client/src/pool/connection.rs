@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use api_quic::{Dialled, Ended};
+use api_quic::{ClientConnection, CloseReason};
 use futures::{FutureExt as _, future::BoxFuture};
 use hyper::{
     body::{Body as HttpBody, Bytes, Frame, SizeHint},
@@ -49,7 +49,7 @@ enum Wire {
         send: SendRequest<Body>,
         ended: Arc<Mutex<Option<String>>>,
     },
-    H3(Dialled),
+    H3(ClientConnection),
 }
 
 impl Connection {
@@ -82,7 +82,7 @@ impl Connection {
     }
 
     /// Wraps a QUIC connection for HTTP/3.
-    pub(crate) fn h3(endpoint: &Endpoint, dialled: Dialled) -> Result<Self, ConnectError> {
+    pub(crate) fn h3(endpoint: &Endpoint, dialled: ClientConnection) -> Result<Self, ConnectError> {
         Self::new(endpoint, Wire::H3(dialled), None)
     }
 
@@ -129,7 +129,7 @@ impl Connection {
     pub(crate) fn fell_silent(&self) -> bool {
         match &self.wire {
             Wire::H2 { .. } => false,
-            Wire::H3(dialled) => dialled.ended() == Some(Ended::Silent),
+            Wire::H3(dialled) => dialled.ended() == Some(CloseReason::Silent),
         }
     }
 

@@ -7,7 +7,7 @@ use crate::connect::{BoxStream, QuicError};
 
 /// A fake connector. TCP connects at once and never responds, and `udp` scripts the result of QUIC.
 struct FakeConnector {
-    udp: fn() -> BoxFuture<'static, Result<api_quic::Dialled, QuicError>>,
+    udp: fn() -> BoxFuture<'static, Result<api_quic::ClientConnection, QuicError>>,
     tried: AtomicU32,
     far: Mutex<Vec<tokio::io::DuplexStream>>,
 }
@@ -19,7 +19,7 @@ impl Connect for FakeConnector {
         std::future::ready(Ok(Box::new(near) as BoxStream)).boxed()
     }
 
-    fn connect_h3(&self, _: &Endpoint) -> Option<BoxFuture<'static, Result<api_quic::Dialled, QuicError>>> {
+    fn connect_h3(&self, _: &Endpoint) -> Option<BoxFuture<'static, Result<api_quic::ClientConnection, QuicError>>> {
         self.tried.fetch_add(1, Ordering::Relaxed);
         Some((self.udp)())
     }
@@ -27,7 +27,7 @@ impl Connect for FakeConnector {
 
 fn pool(
     transport: Transport,
-    udp: fn() -> BoxFuture<'static, Result<api_quic::Dialled, QuicError>>,
+    udp: fn() -> BoxFuture<'static, Result<api_quic::ClientConnection, QuicError>>,
 ) -> (Arc<FakeConnector>, Pool) {
     let fake = Arc::new(FakeConnector {
         udp,
@@ -38,11 +38,11 @@ fn pool(
     (fake, Pool::new(connector, transport))
 }
 
-fn blocked() -> BoxFuture<'static, Result<api_quic::Dialled, QuicError>> {
+fn blocked() -> BoxFuture<'static, Result<api_quic::ClientConnection, QuicError>> {
     std::future::pending().boxed()
 }
 
-fn closed() -> BoxFuture<'static, Result<api_quic::Dialled, QuicError>> {
+fn closed() -> BoxFuture<'static, Result<api_quic::ClientConnection, QuicError>> {
     let error = ConnectError {
         stage: Stage::Http3,
         detail: "connection refused".into(),

@@ -17,7 +17,7 @@ use http::{HeaderMap, header};
 use proto::{codes::Code, methods::Scope};
 use statemachine::{
     Hash,
-    record::{Held, Session},
+    record::{SessionScope, Session},
 };
 
 use super::{Principal, Proof, unauthenticated};
@@ -114,24 +114,24 @@ pub(crate) fn check_csrf(headers: &HeaderMap) -> Result<(), Error> {
 }
 
 /// Converts a scope to its form in a session record.
-pub(crate) fn held(scope: Option<Scope>) -> Held {
+pub(crate) fn held(scope: Option<Scope>) -> SessionScope {
     match scope {
         // A session holds only hierarchical scopes.
-        None | Some(Scope::Peer | Scope::Join) => Held::Nothing,
-        Some(Scope::Read) => Held::Read,
-        Some(Scope::Observe) => Held::Observe,
-        Some(Scope::Operate) => Held::Operate,
-        Some(Scope::Admin) => Held::Admin,
+        None | Some(Scope::Peer | Scope::Join) => SessionScope::Nothing,
+        Some(Scope::Read) => SessionScope::Read,
+        Some(Scope::Observe) => SessionScope::Observe,
+        Some(Scope::Operate) => SessionScope::Operate,
+        Some(Scope::Admin) => SessionScope::Admin,
     }
 }
 
-fn scope(held: Held) -> Option<Scope> {
+fn scope(held: SessionScope) -> Option<Scope> {
     match held {
-        Held::Nothing => None,
-        Held::Read => Some(Scope::Read),
-        Held::Observe => Some(Scope::Observe),
-        Held::Operate => Some(Scope::Operate),
-        Held::Admin => Some(Scope::Admin),
+        SessionScope::Nothing => None,
+        SessionScope::Read => Some(Scope::Read),
+        SessionScope::Observe => Some(Scope::Observe),
+        SessionScope::Operate => Some(Scope::Operate),
+        SessionScope::Admin => Some(Scope::Admin),
     }
 }
 

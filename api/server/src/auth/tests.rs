@@ -314,7 +314,7 @@ fn wildcard_matches_one_segment_and_literals_take_precedence() {
 #[test]
 fn certificate_is_rejected_after_expiry_or_removal_of_its_ca() {
     let auth = authenticator(&config(key().1));
-    let (withdraw, standing) = raft::env::Standing::revocable();
+    let (withdraw, standing) = raft::env::IdentityStatus::revocable();
     let shown = |uri: &str| ConnInfo {
         identity: Some(PeerIdentity {
             not_after_s: Some(NOW_S),

@@ -21,7 +21,7 @@ use api_quic::{
 use http::{Response, header};
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
-use raft::env::Standing;
+use raft::env::IdentityStatus;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
@@ -152,7 +152,7 @@ impl ConnectionDriver {
     }
 
     /// Waits for the next event.
-    async fn step(&mut self, stop: &CancellationToken, standing: &Standing) -> Step {
+    async fn step(&mut self, stop: &CancellationToken, standing: &IdentityStatus) -> Step {
         let core = &self.requests.pipeline.core;
         let shutdown = Duration::from_millis(core.config.deadlines.shutdown_ms);
         tokio::select! {

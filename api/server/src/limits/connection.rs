@@ -3,7 +3,7 @@
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use raft::env::{ConnInfo, Standing};
+use raft::env::{ConnInfo, IdentityStatus};
 use tokio::time::Instant;
 
 use super::{
@@ -97,9 +97,9 @@ impl Connection {
     }
 
     /// Returns the standing of the client's certificate, which can be withdrawn after the handshake.
-    pub(crate) fn standing(&self) -> Standing {
+    pub(crate) fn standing(&self) -> IdentityStatus {
         let identity = self.info.identity.as_ref();
-        identity.map_or_else(Standing::default, |identity| identity.standing.clone())
+        identity.map_or_else(IdentityStatus::default, |identity| identity.standing.clone())
     }
 
     /// Returns true if no request has been in flight for this long, and no response is left to send.

@@ -10,7 +10,7 @@ use http::{HeaderMap, HeaderValue};
 use proto::{codes::Code, names, v1};
 use raft::{Committed, Consistency};
 use statemachine::{
-    Answer, ApprovalId, Command, Event, OperationId, Outcome, PlanId, Position, Record, Recorded, Request, Revision,
+    ApplyOutcome, ApprovalId, Command, Event, OperationId, Outcome, PlanId, Position, Record, Recorded, Request, Revision,
     Stamp, State,
     record::{Approvers, Kind, Topology},
 };
@@ -225,13 +225,13 @@ impl Core {
     async fn commit(&self, call: &Call, request: Request, named: &ResponseRecord) -> Result<MutationResult, Error> {
         let committed = self.propose(request, call.deadline).await?;
         let recorded = match committed.answer {
-            Answer::Recorded(recorded) => recorded,
-            Answer::Refused(rejection) => return Err(rejection.into()),
-            Answer::AlreadyHere
-            | Answer::ReplicationRefused(_)
-            | Answer::Cluster(_)
-            | Answer::Batch(_)
-            | Answer::Seed(_) => {
+            ApplyOutcome::Recorded(recorded) => recorded,
+            ApplyOutcome::Refused(rejection) => return Err(rejection.into()),
+            ApplyOutcome::AlreadyHere
+            | ApplyOutcome::ReplicationRefused(_)
+            | ApplyOutcome::Cluster(_)
+            | ApplyOutcome::Batch(_)
+            | ApplyOutcome::Seed(_) => {
                 return Err(Error::internal("unexpected result type for a command"));
             }
         };
@@ -296,8 +296,8 @@ impl Core {
     }
 
     /// Returns `pending_approval` if the request, or its first attempt with the same idempotency key, was staged.
-    pub(crate) async fn pending_approval_error(&self, call: &Call, answer: &Answer) -> Option<Error> {
-        let Answer::Recorded(recorded) = answer else {
+    pub(crate) async fn pending_approval_error(&self, call: &Call, answer: &ApplyOutcome) -> Option<Error> {
+        let ApplyOutcome::Recorded(recorded) = answer else {
             return None;
         };
         match &recorded.unit.outcome {
@@ -363,13 +363,13 @@ impl Core {
         let revision = state.mesh.position().revision;
         let preview = statemachine::preview(state, &request.stamp(self.stamp(state)));
         let recorded = match &preview.answer {
-            Answer::Recorded(recorded) => recorded,
-            Answer::Refused(rejection) => return Err(rejection.clone().into()),
-            Answer::AlreadyHere
-            | Answer::ReplicationRefused(_)
-            | Answer::Cluster(_)
-            | Answer::Batch(_)
-            | Answer::Seed(_) => {
+            ApplyOutcome::Recorded(recorded) => recorded,
+            ApplyOutcome::Refused(rejection) => return Err(rejection.clone().into()),
+            ApplyOutcome::AlreadyHere
+            | ApplyOutcome::ReplicationRefused(_)
+            | ApplyOutcome::Cluster(_)
+            | ApplyOutcome::Batch(_)
+            | ApplyOutcome::Seed(_) => {
                 return Err(Error::internal("unexpected result type for a preview"));
             }
         };

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use proto::codes::Code;
 use statemachine::{
-    Answer, ChangeNodes, Conditions, Idempotency, NodeAction, Origin, Outcome, RecordChange, Rejection, Request,
+    ApplyOutcome, ChangeNodes, Conditions, Idempotency, NodeAction, Origin, Outcome, RecordChange, Rejection, Request,
     audit::request_hash, cluster::NoteKind, protection, record::Approvers,
 };
 use tokio::time::Instant;
@@ -166,7 +166,7 @@ impl Api {
         let request = self.audit_request(received, change)?;
         let committed = self.core.handle.propose(request, received.call.deadline).await?;
         // An active cluster without its lease must also be able to replace a node.
-        if let Answer::Refused(Rejection::NotActive { .. }) = committed.answer {
+        if let ApplyOutcome::Refused(Rejection::NotActive { .. }) = committed.answer {
             return self.decide_in_cluster(&received.call, change).await;
         }
         if let Some(pending) = self.core.pending_approval_error(&received.call, &committed.answer).await {
@@ -229,7 +229,7 @@ impl Api {
         }
         let stamp = self.core.stamp(view.state());
         let preview = statemachine::preview(view.state(), &self.audit_request(received, change)?.stamp(stamp));
-        let Answer::Recorded(recorded) = &preview.answer else {
+        let ApplyOutcome::Recorded(recorded) = &preview.answer else {
             return Ok(false);
         };
         // A first attempt that was staged for approval was not carried out.
@@ -296,19 +296,19 @@ impl Api {
 }
 
 /// Converts the result of the audit proposal to the mode of the change.
-fn change_mode(answer: &Answer) -> Result<ChangeMode, Error> {
+fn change_mode(answer: &ApplyOutcome) -> Result<ChangeMode, Error> {
     match answer {
-        Answer::Recorded(recorded) => match &recorded.unit.outcome {
+        ApplyOutcome::Recorded(recorded) => match &recorded.unit.outcome {
             Outcome::Applied { .. } => Ok(ChangeMode::New),
             Outcome::Replayed { .. } => Ok(ChangeMode::Again),
             Outcome::Rejected(rejection) => Err(Error::from(rejection.clone())),
             Outcome::Staged { .. } => Err(Error::internal("a staged change was treated as approved")),
         },
-        Answer::Refused(rejection) => Err(Error::from(rejection.clone())),
-        Answer::AlreadyHere
-        | Answer::ReplicationRefused(_)
-        | Answer::Cluster(_)
-        | Answer::Batch(_)
-        | Answer::Seed(_) => Err(Error::internal("unexpected result type for an audit note")),
+        ApplyOutcome::Refused(rejection) => Err(Error::from(rejection.clone())),
+        ApplyOutcome::AlreadyHere
+        | ApplyOutcome::ReplicationRefused(_)
+        | ApplyOutcome::Cluster(_)
+        | ApplyOutcome::Batch(_)
+        | ApplyOutcome::Seed(_) => Err(Error::internal("unexpected result type for an audit note")),
     }
 }

@@ -3,7 +3,7 @@
 use proto::v1;
 use raft::View;
 use statemachine::{
-    Answer, BeginFailover, ClusterId, Command, DemoteCluster, Event, FailoverCause, Outcome, PromoteCluster, Record,
+    ApplyOutcome, BeginFailover, ClusterId, Command, DemoteCluster, Event, FailoverCause, Outcome, PromoteCluster, Record,
     Rejection, record::Failover,
 };
 use tonic::Response;
@@ -115,7 +115,7 @@ impl Api {
         let request = context.request(command, &view.state().mesh);
         let proposal = request.stamp(self.core.stamp(view.state()));
         let answer = statemachine::dry_run(view.state(), &proposal);
-        matches!(answer, Answer::Recorded(recorded) if matches!(recorded.unit.outcome, Outcome::Rejected(_)))
+        matches!(answer, ApplyOutcome::Recorded(recorded) if matches!(recorded.unit.outcome, Outcome::Rejected(_)))
     }
 
     /// Runs a command and responds with the descriptor that it names. A dry run also shows the `preflight` checks.

@@ -11,7 +11,7 @@ use proto::{
 };
 use statemachine::{
     JoinPeer, LeavePeer, PeerId, Record, Rejection, ServiceId,
-    presence::Known,
+    presence::ReplicatedHealth,
     record::{PeerSpec, WEIGHT_DEFAULT},
 };
 use tokio::time::Instant;
@@ -169,7 +169,7 @@ impl Api {
         let now_ms = self.core.handle.mesh_time_ms().ok()?;
         let view = self.core.handle.view();
         let peer = view.state().mesh.peer(id)?;
-        let is_expired = self.core.presence.lease_expired(id, Known::of(peer), now_ms);
+        let is_expired = self.core.presence.lease_expired(id, ReplicatedHealth::of(peer), now_ms);
         is_expired.then_some(peer.health_since_ms)
     }
 }

@@ -2,7 +2,7 @@
 
 use proto::v1;
 use raft::{Endpoint, Error as RaftError, MemberChange, Status, status::Member};
-use statemachine::{Answer, NodeAction, NodeId, Stamp, audit, cluster};
+use statemachine::{ApplyOutcome, NodeAction, NodeId, Stamp, audit, cluster};
 use tokio::time::Instant;
 use tonic::Response;
 
@@ -196,7 +196,7 @@ impl Api {
             reason: change.why(),
         };
         let committed = self.core.handle.propose_cluster(command, call.deadline).await?;
-        if let Answer::Cluster(cluster::Outcome::NodeRemoved) = committed.answer {
+        if let ApplyOutcome::Cluster(cluster::Outcome::NodeRemoved) = committed.answer {
             return Err(self.audit_rejection(received, change, removed_for_good(node)));
         }
         let token = self.token(node, status, &secret, expires_ms);

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use proto::v1::{self, presence_service_server::PresenceService};
 use statemachine::{
     ClusterId, MeshState, PeerId, Revision,
-    presence::{Condition, Heard, Known, MassSilence, Report, TELEMETRY_MAX, TELEMETRY_NAME_BYTES_MAX},
+    presence::{Condition, HeartbeatState, ReplicatedHealth, MassSilence, Report, TELEMETRY_MAX, TELEMETRY_NAME_BYTES_MAX},
     record::{Health, Peer, Topology},
 };
 use tonic::{Request, Response, Status};
@@ -16,7 +16,7 @@ use tonic::{Request, Response, Status};
 use super::{Api, ServiceRequest};
 use crate::{
     Error,
-    ports::Beat,
+    ports::HeartbeatLease,
     read::{cursor::Filter, paging::Page},
     telemetry::metrics::HeartbeatLabels,
     wire::{convert, headers},
@@ -70,8 +70,8 @@ impl Api {
         })?;
         let hottest_not_owned = hottest::remove_not_owned(&mut report.hottest, mesh, &id);
         let handing_over = report.condition == Condition::HandingOver;
-        let beat = self.core.presence.beat(&id, Known::of(peer), received_ms, report);
-        let Some(Beat { lease_ms, next_ms }) = beat else {
+        let beat = self.core.presence.beat(&id, ReplicatedHealth::of(peer), received_ms, report);
+        let Some(HeartbeatLease { lease_ms, next_ms }) = beat else {
             return Err(raft::Error::unavailable("this node has just become the leader and does not accept heartbeats yet").into());
         };
         let lease = if lease_ms > 0 { "renewed" } else { "none" };
@@ -120,7 +120,7 @@ impl Api {
         let ids: Vec<PeerId> = peers.iter().map(|peer| peer.id.clone()).collect();
         let heard = self.core.presence.heard(&ids);
         let wall_ms = self.core.clock.wall_ms();
-        let ago = |heard: &Heard| wall_ms.saturating_sub(now_ms.saturating_sub(heard.last_ms));
+        let ago = |heard: &HeartbeatState| wall_ms.saturating_sub(now_ms.saturating_sub(heard.last_ms));
         let shown = peers
             .iter()
             .zip(&heard)
@@ -227,7 +227,7 @@ fn health(health: Health) -> v1::peer::Health {
     }
 }
 
-fn presence(mesh: &MeshState, peer: &Peer, heard: Option<&Heard>, heard_wall_ms: Option<u64>) -> v1::Presence {
+fn presence(mesh: &MeshState, peer: &Peer, heard: Option<&HeartbeatState>, heard_wall_ms: Option<u64>) -> v1::Presence {
     let report = heard.map(|heard| &heard.report);
     let condition = report.map(|report| match report.condition {
         Condition::Ready => v1::presence::Condition::Ready,

@@ -14,7 +14,7 @@ use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
 use http_body::{Body, Frame};
 use proto::codes::Code;
-use raft::env::Standing;
+use raft::env::IdentityStatus;
 use statemachine::Position;
 use tokio::time::Instant;
 use tonic::Status;
@@ -150,7 +150,7 @@ impl Watcher {
             self.hub.contact.verdict(self.began)?;
         }
         self.core.check_not_revoked(&self.caller.call.principal)?;
-        if self.caller.call.standing.as_ref().is_some_and(Standing::is_withdrawn) {
+        if self.caller.call.standing.as_ref().is_some_and(IdentityStatus::is_withdrawn) {
             return Err(self.untrusted_error());
         }
         let expires = self.caller.call.principal.expires_s;

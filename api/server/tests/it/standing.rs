@@ -7,7 +7,7 @@ use http::Request;
 use http_body_util::Full;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use raft::{
-    env::{Clock, PeerIdentity, Standing},
+    env::{Clock, PeerIdentity, IdentityStatus},
     testing::SystemClock,
 };
 
@@ -44,7 +44,7 @@ async fn requests_in_flight_finish_before_an_untrusted_connection_is_closed() {
         .await
         .expect(200);
     let name = drain["operation"].as_str().unwrap().to_owned();
-    let (withdraw, standing) = Standing::revocable();
+    let (withdraw, standing) = IdentityStatus::revocable();
     world.network.vouch(PeerIdentity {
         standing,
         ..PeerIdentity::stated(CI)

@@ -13,7 +13,7 @@ use http_body_util::{BodyExt, Full};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use meshkit_api_server::{
     AuthConfig, Authenticator, Binding, Config, JwtConfig, Parts, Server,
-    ports::{Alarm, AuthFailure, Beat, NodeFacts, Pause, Presence, Refusals},
+    ports::{Alarm, AuthFailure, HeartbeatLease, NodeFacts, Pause, Presence, Refusals},
 };
 use parking_lot::Mutex;
 use raft::{
@@ -25,7 +25,7 @@ use serde_json::{Value, json};
 use statemachine::{
     ClusterId, InitMesh, MeshState, NodeId, Origin, PeerId, Refusal, TimelineId,
     load::Loads,
-    presence::{Heard, Known, MassSilence, Report, Table, Terms},
+    presence::{HeartbeatState, ReplicatedHealth, MassSilence, Report, Table, Terms},
     record::Overrides,
 };
 use tokio::time::Instant;
@@ -114,19 +114,19 @@ impl Default for TestPresence {
 }
 
 impl Presence for TestPresence {
-    fn beat(&self, peer: &PeerId, known: Known, received_ms: u64, report: Report) -> Option<Beat> {
+    fn beat(&self, peer: &PeerId, known: ReplicatedHealth, received_ms: u64, report: Report) -> Option<HeartbeatLease> {
         let lease_ms = self.0.lock().beat(peer, known, received_ms, report);
-        Some(Beat {
+        Some(HeartbeatLease {
             lease_ms,
             next_ms: 1_000,
         })
     }
 
-    fn lease_expired(&self, peer: &PeerId, known: Known, now_ms: u64) -> bool {
+    fn lease_expired(&self, peer: &PeerId, known: ReplicatedHealth, now_ms: u64) -> bool {
         self.0.lock().lease_expired(peer, known, now_ms)
     }
 
-    fn heard(&self, peers: &[PeerId]) -> Vec<Option<Heard>> {
+    fn heard(&self, peers: &[PeerId]) -> Vec<Option<HeartbeatState>> {
         let table = self.0.lock();
         peers.iter().map(|peer| table.heard(peer).cloned()).collect()
     }

@@ -2,7 +2,7 @@
 //!
 //! A refused proposal does not reach the log. Some nodes might be unable to read it, or would have to stop.
 
-use statemachine::{Answer, Batch, BatchItem, Command, Entry, FEATURE_LEVEL, Rejection, Request, Role, Stamp, cluster};
+use statemachine::{ApplyOutcome, Batch, BatchItem, Command, Entry, FEATURE_LEVEL, Rejection, Request, Role, Stamp, cluster};
 use tokio::time::Instant;
 use tracing::Instrument as _;
 
@@ -102,7 +102,7 @@ impl Proposer {
     /// Withholds the acknowledgement if the right to serve ended before the commit: another cluster may be active by now.
     fn leave_gate(&self, gate: Option<u64>, committed: Committed) -> Result<Committed, Error> {
         if let Some(raft_term) = gate
-            && !matches!(committed.answer, Answer::Refused(_))
+            && !matches!(committed.answer, ApplyOutcome::Refused(_))
             && self.lease.check(self.publisher.view().state(), raft_term).is_err()
         {
             return Err(unknown(
@@ -131,7 +131,7 @@ impl Proposer {
     fn refuse(&self, rejection: Rejection) -> Committed {
         Committed {
             log_index: self.publisher.view().applied_index().unwrap_or_default(),
-            answer: Answer::Refused(rejection),
+            answer: ApplyOutcome::Refused(rejection),
         }
     }
 }

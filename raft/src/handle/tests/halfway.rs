@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use openraft::ChangeMembers;
 use statemachine::cluster::{self, Outcome};
-use statemachine::{Answer, NodeId, Stamp, audit};
+use statemachine::{ApplyOutcome, NodeId, Stamp, audit};
 use tokio::time::{Instant, sleep};
 
 use super::{cluster_of, cluster_on, leader, propose, remove, soon};
@@ -160,7 +160,7 @@ async fn join_retry_succeeds_after_leader_died_between_admission_and_membership(
     };
     let admitted = first.propose_cluster(admit, soon()).await.unwrap();
     assert!(
-        matches!(admitted.answer, Answer::Cluster(Outcome::Applied)),
+        matches!(admitted.answer, ApplyOutcome::Cluster(Outcome::Applied)),
         "{:?}",
         admitted.answer
     );

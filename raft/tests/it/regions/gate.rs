@@ -61,7 +61,7 @@ async fn assert_refused(leader: &Handle, followers: &[Handle], expected: Inactiv
         leader.propose_batch(registrations(998..999), soon()).await,
     ] {
         match committed.unwrap().answer {
-            Answer::Refused(rejection) => rejections.push(rejection),
+            ApplyOutcome::Refused(rejection) => rejections.push(rejection),
             other => panic!("not refused: {other:?}"),
         }
     }

@@ -1,7 +1,7 @@
 //! A recovered or restored cluster starts fenced if the mesh has other clusters.
 
 use meshkit_raft::restore::Restore;
-use meshkit_raft::single::{Recovered, Standing};
+use meshkit_raft::single::{RecoveryRequest, OfflineNode};
 use meshkit_raft::testing::{config, identity};
 use statemachine::{Position, RestoreMesh, Revision, Role};
 
@@ -32,9 +32,9 @@ async fn recovery_fences_even_if_only_the_log_knows_the_other_cluster() {
     region.cut_power(1).await;
     let disks = region.world.disks[0].clone();
     let engines = disks.open();
-    let standing = Standing::read(&*engines.log, &*engines.state, &identity(1)).unwrap();
+    let standing = OfflineNode::read(&*engines.log, &*engines.state, &identity(1)).unwrap();
     assert_eq!(standing.position.revision, Revision(0));
-    let recovered = Recovered {
+    let recovered = RecoveryRequest {
         origin: init().origin,
         timeline: TimelineId(8),
         wall_ms: 1,

@@ -242,7 +242,7 @@ async fn seed_that_must_not_replace_the_state_is_refused() {
     ));
     assert!(matches!(
         stream(&active, &passive).await,
-        Answer::Refused(Rejection::FeatureLevelTooLow { .. })
+        ApplyOutcome::Refused(Rejection::FeatureLevelTooLow { .. })
     ));
     assert_eq!(passive.view().applied_index(), logged);
     describe(&passive, FEATURE_LEVEL).await;

@@ -11,7 +11,7 @@ use crate::{
     MeshState, PeerId,
     load::{Loads, PeerLoad, eligible_owners, preferred_region},
     plan::holders::HoldersKey,
-    plan::shards::{Standing, standing},
+    plan::shards::{PlacementStatus, placement_status},
     rebalance::{Policy, healthy_copies},
     record::{Namespace, NamespacePhase, Peer, Shard, ShardStatus},
 };
@@ -114,7 +114,7 @@ impl<'a> Input<'a> {
                 share: estimate.share,
                 count_max: (estimate.count_share * count_max_percent / 100).max(1),
                 takes: estimate.takes()
-                    && standing(entry.record) == Standing::Takes
+                    && placement_status(entry.record) == PlacementStatus::Takes
                     && !self.request.avoided.contains_key(id),
                 due: false,
             });

@@ -6,8 +6,8 @@ use meshkit_statemachine::{
     ApprovePlan, Command, CreatePlan, EndMoveStep, Event, MeshState, NodeId, ObservePeers, Origin, Outcome, PeerId,
     PlanId, Record, Rejection, SetConfig, SetRebalancePolicy, Stamp, StepEnd,
     load::{Estimator, LATENCY_P99_US, Scorers, Snapshots},
-    plan::{avoid::Avoid, reconcile},
-    presence::{Condition, HOTTEST_MAX, HotShard, Known, Report, Reports, Table, Terms},
+    plan::{avoid::MoveBackoff, reconcile},
+    presence::{Condition, HOTTEST_MAX, HotShard, ReplicatedHealth, Report, Reports, Table, Terms},
     rebalance::control::{self, Control, Explanation, Imbalance, Observation},
     record::{
         Findings, GuardrailRule, HandOff, MoveStep, NamespacePolicy, Plan, PlanBody, PlanPurpose, RebalancePolicy,
@@ -55,7 +55,7 @@ pub struct Switch {
 struct Leader {
     table: Table,
     estimator: Estimator,
-    avoid: Avoid,
+    avoid: MoveBackoff,
     control: Option<Control>,
     reports: Reports,
     loads: Snapshots,
@@ -66,7 +66,7 @@ impl Leader {
         Self {
             table: Table::new(Terms::of(world.state.mesh.settings()), world.now_ms),
             estimator: Estimator::default(),
-            avoid: Avoid::default(),
+            avoid: MoveBackoff::default(),
             control: None,
             reports: Reports::new(),
             loads: Snapshots::default(),
@@ -417,12 +417,12 @@ impl Simulation {
     fn beat(&mut self) {
         let now_ms = self.world.now_ms;
         for (id, actor) in self.actors.clone().into_iter().filter(|(_, actor)| !actor.is_silent) {
-            let (report, known) = (self.report(&id, &actor), Known::of(self.mesh().peer(&id).unwrap()));
+            let (report, known) = (self.report(&id, &actor), ReplicatedHealth::of(self.mesh().peer(&id).unwrap()));
             self.leader.table.beat(&id, known, now_ms, report);
             let heard = Arc::new(self.leader.table.heard(&id).unwrap().clone());
             self.leader.reports.insert(id, heard);
         }
-        let known = Known::all(&self.world.state.mesh);
+        let known = ReplicatedHealth::all(&self.world.state.mesh);
         let seen = self.leader.table.judge(now_ms, known).seen;
         if !seen.is_empty() {
             self.commit(ObservePeers { seen }.into()).unwrap();

@@ -7,7 +7,7 @@ mod takeover;
 use statemachine::{
     Command, CreateNamespace, CreateServiceNamespace, Hash, JoinPeer, LeavePeer, PlaceCopies, SetConfig,
     load::Loads,
-    plan::{avoid::Avoid, reconcile},
+    plan::{avoid::MoveBackoff, reconcile},
     record::{HandOff, Health, Ownership, Peer, RebalancePolicy},
 };
 
@@ -121,7 +121,7 @@ fn start(world: &mut World, peer: u8) {
 
 /// Runs one round of the repair loop.
 fn repair(world: &mut World) {
-    let round = reconcile::round(&world.state.mesh, world.now_ms, &Avoid::default(), &Loads::default());
+    let round = reconcile::round(&world.state.mesh, world.now_ms, &MoveBackoff::default(), &Loads::default());
     for moves in round.moves(&world.state.mesh, usize::MAX) {
         run(world, moves);
     }

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 use statemachine::{
     CordonPeer, FenceShards, ObservePeers, StepEnd,
-    presence::{Condition, Known, Report, Table, Terms},
+    presence::{Condition, ReplicatedHealth, Report, Table, Terms},
     record::PeerStatus,
 };
 
@@ -11,7 +11,7 @@ use super::*;
 use crate::shards::{end, move_to, shard};
 
 fn judge(world: &mut World, table: &mut Table) {
-    let seen = table.judge(world.now_ms, Known::all(&world.state.mesh)).seen;
+    let seen = table.judge(world.now_ms, ReplicatedHealth::all(&world.state.mesh)).seen;
     let count = seen.len();
     assert_eq!(
         run(world, ObservePeers { seen }),
@@ -81,7 +81,7 @@ fn joiner_without_heartbeats_of_its_own_dies() {
     let world = &mut shop(1, 0);
     let table = &mut Table::new(Terms::default(), 0);
     start(world, 0);
-    let old = Known::of(peer(world, 0));
+    let old = ReplicatedHealth::of(peer(world, 0));
     run(world, leave(0, 1));
     run(world, join(0, 2));
     for _ in 0..5 {
@@ -91,7 +91,7 @@ fn joiner_without_heartbeats_of_its_own_dies() {
         judge(world, table);
     }
     assert_eq!(peer(world, 0).health, Health::Dead);
-    table.beat(&peer_id(0), Known::of(peer(world, 0)), world.now_ms, Report::default());
+    table.beat(&peer_id(0), ReplicatedHealth::of(peer(world, 0)), world.now_ms, Report::default());
     let late = Report {
         condition: Condition::Leaving,
         ..Report::default()
@@ -112,7 +112,7 @@ proptest! {
         let (mut lease_end_ms, mut token) = ([0; 2], [0; 2]);
         for (action, process, elapsed_ms) in steps {
             world.now_ms += elapsed_ms;
-            let (known, now_ms) = (Known::of(peer(world, 0)), world.now_ms);
+            let (known, now_ms) = (ReplicatedHealth::of(peer(world, 0)), world.now_ms);
             let (own, other) = (usize::from(process), usize::from(1 - process));
             match action {
                 0 => table = Table::new(Terms::default(), now_ms),

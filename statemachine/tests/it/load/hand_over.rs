@@ -4,7 +4,7 @@ use meshkit_statemachine::{
     DrainPeer, Hold, HoldShard,
     load::ERRORS_PERMILLE,
     plan::hand_over::is_stuck,
-    presence::{Condition, Known, Table, Terms},
+    presence::{Condition, ReplicatedHealth, Table, Terms},
     record::{Cause, StrategyKind},
 };
 
@@ -131,7 +131,7 @@ fn move_to_a_stopping_peer_is_cancelled() {
 fn peer_keeps_its_lease_while_handing_over_and_only_a_later_heartbeat_is_a_return() {
     let (terms, peer) = (Terms::default(), peer_id(0));
     let mut table = Table::new(terms, 0);
-    let known = Known {
+    let known = ReplicatedHealth {
         health: Health::Alive,
         since_ms: 0,
         going: false,

@@ -12,8 +12,8 @@ use meshkit_statemachine::{
     Command, CreateNamespace, MeshState, NamespaceId, PeerId, PlaceCopies, Placement, SetConfig, ShapeNamespace,
     StepEnd,
     load::{Estimator, Loads, PeerLoad, Scorers, Snapshots},
-    plan::{avoid::Avoid, reconcile},
-    presence::{Heard, HotShard, Report, Reports},
+    plan::{avoid::MoveBackoff, reconcile},
+    presence::{HeartbeatState, HotShard, Report, Reports},
     record::{HandOff, Health, NamespaceSpec, PeerSpec},
 };
 
@@ -127,7 +127,7 @@ impl Leader {
         self.world.now_ms += BEAT_MS;
         for (peer, report) in (0..).zip(&self.next) {
             self.heard
-                .insert(peer_id(peer), Arc::new(Heard::new(self.world.now_ms, report.clone())));
+                .insert(peer_id(peer), Arc::new(HeartbeatState::new(self.world.now_ms, report.clone())));
         }
         self.loads()
     }
@@ -139,7 +139,7 @@ impl Leader {
 
     fn round(&mut self) -> reconcile::Round {
         let loads = self.loads().smoothed;
-        reconcile::round(self.mesh(), self.world.now_ms, &Avoid::default(), &loads)
+        reconcile::round(self.mesh(), self.world.now_ms, &MoveBackoff::default(), &loads)
     }
 
     fn move_shard(&mut self, index: u32, to: u8) {

@@ -6,7 +6,7 @@ use meshkit_statemachine::{
     AdvancePlan, ApprovePlan, Command, CreateNamespace, CreatePlan, EndMoveStep, MeshState, NamespaceId, PeerId,
     Placement, SetConfig, SetRebalancePolicy, ShapeNamespace, StepEnd,
     load::{Estimator, Loads, Scorers},
-    presence::{Heard, HotShard, Report},
+    presence::{HeartbeatState, HotShard, Report},
     rebalance::planner::{self, Goal, PlanRequest},
     record::{HandOff, Health, NamespaceSpec, PeerSpec, PlanBody, PlanPurpose, RebalancePolicy, Scope, ShardId},
 };
@@ -168,7 +168,7 @@ impl Fleet {
             let load = hottest.iter().map(|shard| shard.load).sum();
             (
                 peer.clone(),
-                Arc::new(Heard::new(
+                Arc::new(HeartbeatState::new(
                     now_ms,
                     Report {
                         load,

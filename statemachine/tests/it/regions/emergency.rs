@@ -3,7 +3,7 @@
 use statemachine::{
     BeginSession, ChangeNodes, EndStaged, NodeAction, Origin, RecoverMesh,
     cluster::{ENDORSEMENT_TTL_MS, Note, NoteKind, REFUSAL_NOTES_PER_HOUR},
-    record::Held,
+    record::SessionScope,
 };
 
 use super::*;
@@ -85,7 +85,7 @@ fn retried_seize_is_replayed_only_while_the_cluster_is_active() {
     catch_up(&mut a, &b);
     unfence(&mut a, term(1026, 0));
     fail_over(&mut b, &mut a);
-    assert!(matches!(b.apply(&Entry::Command(proposal.into())), Answer::Refused(_)));
+    assert!(matches!(b.apply(&Entry::Command(proposal.into())), ApplyOutcome::Refused(_)));
     assert_eq!(
         a.state.mesh.last_cut().unwrap().fork.next(),
         of,
@@ -147,7 +147,7 @@ fn seize_voids_sessions_pending_approvals_and_permits() {
     let expires_ms = a.now_ms + 60_000;
     let session = |n| BeginSession {
         id: Hash([n; 32]),
-        held: Held::Admin,
+        held: SessionScope::Admin,
         expires_ms,
     };
     let add = |node: u8| ChangeNodes {

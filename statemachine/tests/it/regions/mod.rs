@@ -10,7 +10,7 @@ mod topology;
 use std::sync::Arc;
 
 use statemachine::{
-    Answer, ApplyCluster, Batch, BatchItem, BeginFailover, ChangeVoters, ClusterId, Command, EnrollCluster, Entry,
+    ApplyOutcome, ApplyCluster, Batch, BatchItem, BeginFailover, ChangeVoters, ClusterId, Command, EnrollCluster, Entry,
     Epoch, FailoverCause, FinishFailover, Freeze, HandOver, Hash, NodeId, OperationId, Outcome, Reclaim,
     RecordProgress, Recorded, Rejection, Revision, Role, Seize, SetConfig, SetConfigWithWitness, SettleVoters, Stamp,
     Term, TimelineId,
@@ -60,7 +60,7 @@ fn rejected(world: &World, command: impl Into<Command>) -> &'static str {
 fn refused(world: &World, command: impl Into<Command>) -> Rejection {
     let (mut after, proposal) = (world.clone(), world.proposal(command.into()));
     let preview = statemachine::preview(&world.state, &proposal).answer;
-    let (Answer::Refused(shown), Answer::Refused(rejection)) = (preview, after.apply(&Entry::Command(proposal.into())))
+    let (ApplyOutcome::Refused(shown), ApplyOutcome::Refused(rejection)) = (preview, after.apply(&Entry::Command(proposal.into())))
     else {
         panic!("the command took a revision");
     };
@@ -77,7 +77,7 @@ fn change_cluster(world: &mut World, build: impl FnOnce(Stamp) -> cluster::Comma
     });
     matches!(
         world.apply(&Entry::Cluster(command)),
-        Answer::Cluster(cluster::Outcome::Applied)
+        ApplyOutcome::Cluster(cluster::Outcome::Applied)
     )
 }
 
@@ -193,9 +193,9 @@ fn items_after(world: &World, after: Revision) -> Vec<BatchItem> {
     units_after(world, after).map(item).collect()
 }
 
-fn apply_batch(world: &mut World, entries: Vec<BatchItem>) -> Vec<Answer> {
+fn apply_batch(world: &mut World, entries: Vec<BatchItem>) -> Vec<ApplyOutcome> {
     match world.apply(&Entry::Batch(Batch { level: 3, entries })) {
-        Answer::Batch(answers) => answers,
+        ApplyOutcome::Batch(answers) => answers,
         other => panic!("{other:?}"),
     }
 }

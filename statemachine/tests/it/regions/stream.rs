@@ -6,9 +6,9 @@ use statemachine::{FinalizeUpgrade, ReplicationRefused};
 use super::*;
 use crate::properties::{Step, command, step};
 
-fn refusal(answers: &[Answer]) -> &ReplicationRefused {
+fn refusal(answers: &[ApplyOutcome]) -> &ReplicationRefused {
     match answers.last() {
-        Some(Answer::ReplicationRefused(refused)) => refused,
+        Some(ApplyOutcome::ReplicationRefused(refused)) => refused,
         other => panic!("{other:?}"),
     }
 }
@@ -48,7 +48,7 @@ fn replay_is_recognised_across_timelines_but_a_cut_tail_is_not() {
     assert_eq!(
         answers
             .iter()
-            .filter(|answer| matches!(answer, Answer::AlreadyHere))
+            .filter(|answer| matches!(answer, ApplyOutcome::AlreadyHere))
             .count() as u64,
         fork.0
     );
@@ -64,7 +64,7 @@ fn batch_of_commands_equals_single_entries() {
         proposals.clone().map(|one| BatchItem::Command(one.into())).into(),
     );
     assert!(
-        Answer::Batch(answers)
+        ApplyOutcome::Batch(answers)
             .units()
             .eq(&proposals.map(|one| single.propose(one)))
     );

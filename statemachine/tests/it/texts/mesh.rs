@@ -7,7 +7,7 @@ use meshkit_statemachine::{
     NodeAction, NodeId, ObservePeers, OperationId, Outcome, PatchPeer, PeerId, PromoteCluster, RecordChange,
     RecordRefusals, Refusal, RegisterPeer, RejectStaged, RestoreMesh, Revision, RollbackConfig, SetConfig, TimelineId,
     UncordonPeer, UndrainPeer,
-    record::{Attributes, ClusterPhase, ClusterSpec, Fencing, Health, Held, Overrides, PeerSpec, Scope},
+    record::{Attributes, ClusterPhase, ClusterSpec, Fencing, Health, SessionScope, Overrides, PeerSpec, Scope},
 };
 
 use super::Script;
@@ -534,7 +534,7 @@ pub(super) fn others(script: &mut Script) {
     script.title("sessions, nodes and limits of one command");
     let session = |n, expires_ms| BeginSession {
         id: Hash([n; 32]),
-        held: Held::Observe,
+        held: SessionScope::Observe,
         expires_ms,
     };
     let now_ms = script.world.now_ms;

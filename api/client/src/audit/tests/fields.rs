@@ -7,7 +7,7 @@ use proto::v1::{
     audit_record::{Outcome, record::Record},
 };
 use statemachine::{
-    AdvanceDrain, Answer, ApplyCluster, ClusterId, Command, Conditions, CordonPeer, DeregisterPeer, DrainPeer, Entry,
+    AdvanceDrain, ApplyOutcome, ApplyCluster, ClusterId, Command, Conditions, CordonPeer, DeregisterPeer, DrainPeer, Entry,
     Hash, Idempotency, InitMesh, MeshId, NodeId, Origin, PeerId, Proposal, RecordRefusals, RegisterPeer, SetConfig,
     Stamp, State, TimelineId,
     record::{ClusterSpec, Fencing, PeerSpec},
@@ -63,7 +63,7 @@ fn trail() -> Vec<AuditRecord> {
             command,
         };
         let recorded = match statemachine::apply(&mut state, &Entry::Command(Box::new(proposal))).answer {
-            Answer::Recorded(recorded) => recorded,
+            ApplyOutcome::Recorded(recorded) => recorded,
             other => panic!("{other:?}"),
         };
         records.push(AuditRecord {

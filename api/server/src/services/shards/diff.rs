@@ -6,7 +6,7 @@ use proto::v1;
 use statemachine::{
     MeshState, NamespaceId, PeerId,
     plan::{
-        shards::{Standing, standing},
+        shards::{PlacementStatus, placement_status},
         simulate,
     },
 };
@@ -119,7 +119,7 @@ impl ShardComparison {
                 .for_each(|peer| self.load(peer).replicas_after += 1);
         }
         let name = |owner: &Option<PeerId>| owner.as_ref().map(ToString::to_string).unwrap_or_default();
-        let keeps = |peer: &PeerId| after.peer(peer).is_some_and(|peer| standing(peer) != Standing::Loses);
+        let keeps = |peer: &PeerId| after.peer(peer).is_some_and(|peer| placement_status(peer) != PlacementStatus::Loses);
         for changed in simulate::diff(before, after, id) {
             let (old, new) = (changed.before.unwrap_or_default(), changed.after.unwrap_or_default());
             let there = old.1 != 0 && new.1 != 0;

@@ -88,7 +88,7 @@ async fn commit(world: &World, command: impl Into<Command>) {
         command: command.into(),
     };
     let answer = world.leader().handle.propose(request, soon()).await.unwrap().answer;
-    let statemachine::Answer::Recorded(recorded) = &answer else {
+    let statemachine::ApplyOutcome::Recorded(recorded) = &answer else {
         panic!("{answer:?}")
     };
     assert!(matches!(recorded.unit.outcome, Outcome::Applied { .. }), "{answer:?}");
