@@ -164,7 +164,7 @@ fn inconsistent_values_are_rejected() {
         ),
         (
             "[[auth.binding]]\nspiffe = \"spiffe://m/client/a*\"\nscopes = [\"mesh.read\"]\n",
-            "stands for one whole segment",
+            "must be a whole segment",
         ),
         (
             "[[auth.binding]]\nspiffe = \"spiffe://m//a\"\nscopes = [\"mesh.read\"]\n",
