@@ -73,7 +73,7 @@ impl World {
         let start = Instant::now();
         let applied = sm::apply(&mut self.state, &entry);
         let took = start.elapsed();
-        match applied.answer {
+        match applied.outcome {
             ApplyOutcome::Recorded(recorded) if matches!(recorded.unit.outcome, Outcome::Applied { .. }) => Ok(took),
             other => Err(refused(format!("{other:?}"))),
         }

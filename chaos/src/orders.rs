@@ -202,7 +202,7 @@ async fn invite(handle: &Handle, node: NodeId, deadline: Instant) -> Ended {
         reason: "simulation".to_owned(),
     };
     let committed = handle.propose_cluster(command, deadline).await;
-    match committed.map_err(|error| error.to_string())?.answer {
+    match committed.map_err(|error| error.to_string())?.outcome {
         ApplyOutcome::Cluster(cluster::Outcome::Applied | cluster::Outcome::Unchanged) => Ok(Done::Changed),
         other => Err(format!("{other:?}")),
     }

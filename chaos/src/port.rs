@@ -164,7 +164,7 @@ async fn answer(handle: &Handle, ask: ClientRequest) -> Reply {
                 .propose(request, Instant::now() + Duration::from_millis(within_ms))
                 .await
             {
-                Ok(committed) => proposed(committed.answer),
+                Ok(committed) => proposed(committed.outcome),
                 Err(error) => failed(&error),
             }
         }
@@ -209,7 +209,7 @@ fn proposed(answer: ApplyOutcome) -> Reply {
             why: rejection.code().to_owned(),
             maybe_applied: false,
         },
-        ApplyOutcome::AlreadyHere
+        ApplyOutcome::AlreadyApplied
         | ApplyOutcome::ReplicationRefused(_)
         | ApplyOutcome::Cluster(_)
         | ApplyOutcome::Batch(_)

@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 
 use crate::{
     failure::{Detach, DetachNote, Failure},
-    output::{Format, Look, clean, replication::seconds, shell_word},
+    output::{Format, DisplayOptions, clean, replication::seconds, shell_word},
     streams::{Streams, stdout_closed},
     values::Freshness,
 };
@@ -73,8 +73,8 @@ impl<'a> App<'a> {
     }
 
     /// Returns the display options for tables.
-    pub fn look(&self) -> Look {
-        Look {
+    pub fn look(&self) -> DisplayOptions {
+        DisplayOptions {
             wide: self.format() == Format::Wide,
             colour: self.streams.colour,
             now: self.streams.now,

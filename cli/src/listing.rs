@@ -17,7 +17,7 @@ use crate::{
     app::App,
     failure::Failure,
     output::{
-        Format, Look, Show, clean, count, json,
+        Format, DisplayOptions, Show, clean, count, json,
         table::{self, Text},
     },
 };
@@ -92,9 +92,9 @@ listing!(
 
 /// The cursors followed so far. Detects a repeated cursor, which would cause an endless loop.
 #[derive(Debug, Default)]
-pub struct Followed(BTreeSet<String>);
+pub struct VisitedCursors(BTreeSet<String>);
 
-impl Followed {
+impl VisitedCursors {
     /// Returns the cursor of the next page, or `None` after the last page.
     pub fn next<L: Listing>(&mut self, page: &L) -> Result<Option<String>, Failure> {
         let cursor = page.next_cursor();
@@ -118,7 +118,7 @@ where
     L: Listing,
     F: Future<Output = api_client::Result<Answer<L>>>,
 {
-    let mut followed = Followed::default();
+    let mut followed = VisitedCursors::default();
     let mut cursor = Some(String::new());
     while let Some(at) = cursor {
         let page = fetch(PAGE_MAX, at).await?.message;
@@ -196,7 +196,7 @@ where
     let mut left = page.limit.unwrap_or(u32::MAX);
     let mut cursor = page.cursor.clone();
     let mut columns = Columns::default();
-    let mut followed = Followed(BTreeSet::from([cursor.clone()]));
+    let mut followed = VisitedCursors(BTreeSet::from([cursor.clone()]));
     loop {
         let response = fetch(left.min(PAGE_MAX), cursor.clone()).await?.message;
         let items = response.items();
@@ -277,7 +277,7 @@ pub fn response<M: Message + Name>(
     app: &mut App<'_>,
     message: &M,
     name: &str,
-    layout: impl FnOnce(Look) -> String,
+    layout: impl FnOnce(DisplayOptions) -> String,
 ) -> Result<(), Failure> {
     let text = match app.format() {
         Format::Json => json::pretty(message)?,

@@ -75,7 +75,7 @@ impl Format {
 
 /// Display options for tables.
 #[derive(Debug, Clone, Copy)]
-pub struct Look {
+pub struct DisplayOptions {
     /// Show all columns and full timestamps.
     pub wide: bool,
     /// Use colour.
@@ -93,9 +93,9 @@ pub trait Show: prost::Message + prost::Name {
     /// Returns the column names.
     fn header(wide: bool) -> Vec<&'static str>;
     /// Returns the table row, with one cell per column.
-    fn row(&self, look: Look) -> Vec<table::Text>;
+    fn row(&self, look: DisplayOptions) -> Vec<table::Text>;
     /// Returns all fields as labelled lines. Empty ones are hidden unless the format is `wide`.
-    fn details(&self, look: Look) -> Vec<(&'static str, table::Text)>;
+    fn details(&self, look: DisplayOptions) -> Vec<(&'static str, table::Text)>;
 }
 
 /// Returns true for characters that a terminal interprets. Control characters can move the cursor or change colours,

@@ -79,7 +79,7 @@ impl Controller for Drain {
             self.seen.clear();
             return Ok(Pass::Idle);
         }
-        let mut due = Due {
+        let mut due = PassPlan {
             now: Instant::now(),
             mesh_ms: node.handle.mesh_time_ms()?,
             steps: Vec::new(),
@@ -90,8 +90,8 @@ impl Controller for Drain {
             let is_failover = matches!(operation.kind, OperationKind::Failover { .. });
             if !is_failover && !due.expires(operation) {
                 match &operation.kind {
-                    OperationKind::DrainPeer(peer) => self.one(mesh, operation, peer, &mut due),
-                    OperationKind::DrainPeers(selection) => several(mesh, operation, selection, &mut due),
+                    OperationKind::DrainPeer(peer) => self.plan_single_drain(mesh, operation, peer, &mut due),
+                    OperationKind::DrainPeers(selection) => plan_mass_drain(mesh, operation, selection, &mut due),
                     // Other controllers handle these.
                     OperationKind::ShapeNamespace(_) | OperationKind::Failover { .. } => {}
                 }
@@ -114,7 +114,7 @@ impl Controller for Drain {
 impl Drain {
     /// Plans the next step of one peer's drain. Like apply, it waits while the peer holds or is about to receive shards
     /// or copies. A forced drain waits neither for shards nor for the settle time.
-    fn one(&mut self, mesh: &MeshState, operation: &Operation, peer: &PeerId, due: &mut Due) {
+    fn plan_single_drain(&mut self, mesh: &MeshState, operation: &Operation, peer: &PeerId, due: &mut PassPlan) {
         let Some(step) = operation.active_step().and_then(|step| u32::try_from(step).ok()) else {
             return;
         };
@@ -143,7 +143,7 @@ impl Drain {
 }
 
 /// Plans the next step of a mass drain, if the planner finds one.
-fn several(mesh: &MeshState, operation: &Operation, selection: &Selection, due: &mut Due) {
+fn plan_mass_drain(mesh: &MeshState, operation: &Operation, selection: &Selection, due: &mut PassPlan) {
     if drain_peers::round(mesh, operation, selection).is_idle(operation, selection) {
         return;
     }
@@ -155,14 +155,14 @@ fn several(mesh: &MeshState, operation: &Operation, selection: &Selection, due: 
 }
 
 /// The commands of a pass, and the time until the next one is due.
-struct Due {
+struct PassPlan {
     now: Instant,
     mesh_ms: u64,
     steps: Vec<Command>,
     soonest: Option<Duration>,
 }
 
-impl Due {
+impl PassPlan {
     /// Schedules the operation's expiry. Returns true if its deadline has passed.
     fn expires(&mut self, operation: &Operation) -> bool {
         let Some(deadline) = operation.terms.deadline else {
@@ -205,7 +205,7 @@ mod tests {
 
     /// Returns the commands that a pass at `now` would propose.
     fn steps(drain: &mut Drain, world: &World, now: Instant) -> Vec<Command> {
-        let mut due = Due {
+        let mut due = PassPlan {
             now,
             mesh_ms: 0,
             steps: Vec::new(),
@@ -213,7 +213,7 @@ mod tests {
         };
         for operation in world.mesh().running() {
             if let OperationKind::DrainPeer(id) = &operation.kind {
-                drain.one(world.mesh(), operation, id, &mut due);
+                drain.plan_single_drain(world.mesh(), operation, id, &mut due);
             }
         }
         due.steps

@@ -27,7 +27,7 @@ use crate::{
     refusals::RefusalLog,
     retention::Retention,
     shards::Shards,
-    standing::Standing,
+    local_alarms::LocalAlarms,
 };
 
 /// Minimum time between two passes of a loop.
@@ -242,7 +242,7 @@ async fn drive(node: Node, config: Config, board: StatusBoard, shared: SharedSta
         facts: config.facts.clone(),
     });
     own.spawn(config.refusals.clone().controller());
-    own.spawn(Standing::default());
+    own.spawn(LocalAlarms::default());
     own.spawn(Keys::new(config.signer.clone()));
     let leads = |status: &raft::Status| status.is_leader().then_some(());
     let cluster = own.run_while(status, leads, |group| start_cluster_loops(group, &config, &shared));

@@ -24,7 +24,7 @@ mod rebalancer;
 mod refusals;
 mod retention;
 mod shards;
-mod standing;
+mod local_alarms;
 #[cfg(test)]
 mod world;
 

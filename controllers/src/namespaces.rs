@@ -11,7 +11,7 @@ use statemachine::{
         avoid::MoveBackoff,
         by_load::first_layout,
         reshape,
-        room::{Begin, Running},
+        room::{Begin, RunningMoves},
         shards::Layout,
         targets::Readiness,
     },
@@ -285,7 +285,7 @@ fn reshaped(
 fn admitted(mesh: &MeshState, wanted: Vec<Begin>, (avoid, now_ms): (&MoveBackoff, u64)) -> Vec<Begin> {
     let avoided = avoid.avoided(mesh, now_ms);
     let mut tried = BTreeSet::new();
-    let mut running = Running::now(mesh);
+    let mut running = RunningMoves::now(mesh);
     let mut begin = Vec::new();
     for (id, epoch, to, cause) in wanted {
         if begin.len() >= BATCH_MAX {

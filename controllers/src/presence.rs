@@ -21,7 +21,7 @@ use tokio::{sync::Notify, time::Instant};
 
 use self::{
     batches::{RejectionBackoff, Transition, batch, record_bytes},
-    leases::{Forked, Leases},
+    leases::{ForkTime, Leases},
 };
 use crate::controller::{Controller, Node, Pass};
 
@@ -169,7 +169,7 @@ pub(crate) struct Presence {
     /// True if the local state includes all commits of earlier leaders and all proposals of this one.
     settled: bool,
     leases: Leases,
-    forked: Forked,
+    forked: ForkTime,
     refused: RejectionBackoff,
 }
 
@@ -180,13 +180,13 @@ impl Presence {
             next: Instant::now(),
             settled: false,
             leases: Leases::default(),
-            forked: Forked::default(),
+            forked: ForkTime::default(),
             refused: RejectionBackoff::default(),
         }
     }
 
     /// Derives health transitions from the heartbeats received so far.
-    fn judge(&self, mesh: &MeshState, terms: Terms, out: OutstandingLeases, now_ms: u64) -> Findings {
+    fn evaluate(&self, mesh: &MeshState, terms: Terms, out: OutstandingLeases, now_ms: u64) -> Findings {
         let mut inner = self.hearing.0.lock();
         let table = inner.table.get_or_insert_with(|| Table::new(terms, now_ms));
         table.set_terms(terms, out);
@@ -195,7 +195,7 @@ impl Presence {
             return Findings::default();
         }
         table.retain(|peer| mesh.peer(peer).is_some());
-        let findings = table.judge(now_ms, ReplicatedHealth::all(mesh));
+        let findings = table.evaluate(now_ms, ReplicatedHealth::all(mesh));
         let before = std::mem::replace(&mut inner.mass_silence, findings.mass_silence);
         match (before, findings.mass_silence) {
             (None, Some(MassSilence { silent, of })) => tracing::warn!(
@@ -279,7 +279,7 @@ impl Controller for Presence {
             longest_ms: self.leases.longest_ms(&view, now_ms)?,
             forked_ms: self.forked.at_ms(&view)?,
         };
-        let mut seen = self.judge(mesh, terms, out, now_ms).seen;
+        let mut seen = self.evaluate(mesh, terms, out, now_ms).seen;
         self.refused.leave_out(&mut seen, Instant::now());
         let (mut rest, mut refused) = (seen.as_slice(), false);
         for _ in 0..BATCHES_MAX {
@@ -380,7 +380,7 @@ mod tests {
         let mut table = Table::new(terms, 0);
         let ids = [id(0), id(1)];
         let proposed = table
-            .judge(terms.suspect_after_ms, ids.iter().map(|id| (id, known)))
+            .evaluate(terms.suspect_after_ms, ids.iter().map(|id| (id, known)))
             .seen;
         assert_eq!(proposed.len(), 2);
         hearing.0.lock().table = Some(table);

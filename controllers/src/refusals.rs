@@ -109,7 +109,7 @@ impl Controller for Committer {
         };
         self.next = Instant::now() + COMMIT_EVERY;
         let origin = node.origin("refusals");
-        let carried = if is_active {
+        let forwarded = if is_active {
             let request = Request {
                 origin,
                 conditions: Conditions::default(),
@@ -125,10 +125,10 @@ impl Controller for Committer {
             node.handle.propose_cluster_anywhere(command, node.deadline()).await
         };
         // After an error the batch may be recorded twice, which is better than losing it.
-        if !carried.as_ref().is_ok_and(|carried| carried.refused.is_none()) {
+        if !forwarded.as_ref().is_ok_and(|forwarded| forwarded.refused.is_none()) {
             self.log.put_back(batch);
         }
-        carried.map(|_| Pass::Idle)
+        forwarded.map(|_| Pass::Idle)
     }
 }
 

@@ -69,7 +69,7 @@ impl World {
             conditions: Conditions::default(),
             command,
         };
-        match apply(&mut self.0, &Entry::Command(Box::new(proposal))).answer {
+        match apply(&mut self.0, &Entry::Command(Box::new(proposal))).outcome {
             ApplyOutcome::Recorded(recorded) => matches!(recorded.unit.outcome, Outcome::Applied { .. }),
             _ => false,
         }

@@ -7,7 +7,7 @@
 //! <data_dir>/state/     the state store
 //! ```
 
-mod filling;
+mod restoring;
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use statemachine::cluster::Incarnation;
 use statemachine::codec::{self, Format};
 
-pub use self::filling::RestoreDirectory;
+pub use self::restoring::RestoreDirectory;
 use crate::certs::files::{self, Secrecy};
 use crate::config::Config;
 use crate::exit::{Exit, Failure};
@@ -247,7 +247,7 @@ fn check_owner(path: &Path, found: &Marker, config: &Config) -> Result<(), Failu
 
 /// Rejects a directory with an unfinished restore. The next restore may empty it, so a node must not write to it.
 fn refuse_unfinished(path: &Path) -> Result<(), Failure> {
-    if filling::is_unfinished(path) {
+    if restoring::is_unfinished(path) {
         let why = "holds an unfinished restore: run `meshkit-node restore` again, or empty it";
         return Err(refused(path, why));
     }

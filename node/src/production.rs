@@ -20,7 +20,7 @@ use crate::directory::DataDirectory;
 use crate::disk::{self, DataDisk};
 use crate::env::Env;
 use crate::exit::{Exit, Failure};
-use crate::join::{self, Joining};
+use crate::join::{self, CheckedJoinToken};
 use crate::link::{self, Attestation, QuicDial};
 use crate::logs::Levels;
 use crate::report::Reporter;
@@ -37,7 +37,7 @@ pub async fn run(
     file: &Path,
     config: Config,
     levels: Levels,
-    joining: Option<Joining>,
+    joining: Option<CheckedJoinToken>,
     scorers: Scorers,
 ) -> Result<(), Failure> {
     let mut stop = signals::Stop::listen()?;
@@ -106,7 +106,7 @@ pub async fn run(
         authorities: Arc::new(move || trusting.authorities()),
         audit_log: open_audit_log(&config)?,
         incarnation: directory.marker().incarnation(life),
-        pinned: joining.as_ref().map(Joining::pinned),
+        pinned: joining.as_ref().map(CheckedJoinToken::pinned),
         founder: directory.marker().founder,
     };
     let node = tokio::select! {

@@ -14,7 +14,7 @@ use crate::args::{Args, Command, ConfigCommand};
 use crate::config::{Config, print};
 use crate::directory::DataDirectory;
 use crate::exit::{Exit, Failure};
-use crate::join::Joining;
+use crate::join::CheckedJoinToken;
 use crate::printing::{eprintln, println};
 use crate::traces::Traces;
 use crate::{certs, dev, logs, production, recover, restore, tls, witness};
@@ -171,7 +171,7 @@ fn restrict_umask() {
 /// `--config` and `join`: runs the node. Once logging has started, a failure is logged instead of printed.
 fn node(file: &Path, token: Option<&Path>, scorers: Scorers) -> Result<Exit, Failure> {
     let config = load(file)?;
-    let joining = token.map(|token| Joining::read(&config, token)).transpose()?;
+    let joining = token.map(|token| CheckedJoinToken::read(&config, token)).transpose()?;
     restrict_umask();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()

@@ -9,10 +9,10 @@ use std::time::SystemTime;
 use clap::Args;
 use raft::Endpoint;
 use raft::engine::{Engine, EngineError, Store};
-use raft::restore::{Restore, RestoreError, Restored};
+use raft::restore::{Restore, RestoreError, RestoreSummary};
 use raft_rocksdb::RocksEngine;
 use rand::RngCore as _;
-use statemachine::backup::{Check, Checked, Contents, Damage, Decoder, Part, VerifyError};
+use statemachine::backup::{Check, VerifiedBackup, Contents, Damage, Decoder, Part, VerifyError};
 use statemachine::{
     ClusterId, Conditions, MeshId, NodeId, Origin, Proposal, RestoreMesh, Stamp, TimelineId, record::ClusterPhase,
 };
@@ -199,7 +199,7 @@ fn unusable(is_of_another_release: bool) -> (Exit, &'static str) {
 }
 
 /// Verifies every byte, the digest and the audit chain, before anything is changed.
-fn check(file: &Path) -> Result<Checked, Failure> {
+fn check(file: &Path) -> Result<VerifiedBackup, Failure> {
     let wrong = |at: u64, wrong: &VerifyError| {
         let (exit, what) = unusable(wrong.is_of_another_release());
         let why = format!(
@@ -222,7 +222,7 @@ fn check(file: &Path) -> Result<Checked, Failure> {
 }
 
 /// Checks that the backup matches this configuration.
-fn check_matches_config(checked: &Checked, config: &Config) -> Result<(), Failure> {
+fn check_matches_config(checked: &VerifiedBackup, config: &Config) -> Result<(), Failure> {
     let header = &checked.contents.header;
     if header.mesh.as_str() != config.mesh.id {
         return Err(usage_error(format!(
@@ -285,7 +285,7 @@ fn fill(
     config: &Config,
     contents: &Contents,
     origin: Origin,
-) -> Result<Restored, Failure> {
+) -> Result<RestoreSummary, Failure> {
     let invalid = |error: statemachine::InvalidId| usage_error(error.to_string());
     let own = raft::Identity {
         mesh: MeshId::new(&config.mesh.id).map_err(invalid)?,

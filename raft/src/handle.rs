@@ -124,7 +124,7 @@ impl Handle {
     pub async fn propose_anywhere(&self, request: Request, deadline: Instant) -> Result<ForwardedProposal, Error> {
         self.check_running()?;
         let entry = Entry::Command(Box::new(request.stamp(Stamp::default())));
-        self.carry(entry, deadline).await
+        self.propose_or_forward(entry, deadline).await
     }
 
     /// Like [`Handle::propose_anywhere`], for a change of cluster state.
@@ -134,13 +134,13 @@ impl Handle {
         deadline: Instant,
     ) -> Result<ForwardedProposal, Error> {
         self.check_running()?;
-        self.carry(Entry::Cluster(command), deadline).await
+        self.propose_or_forward(Entry::Cluster(command), deadline).await
     }
 
-    async fn carry(&self, entry: Entry, deadline: Instant) -> Result<ForwardedProposal, Error> {
-        let carried = self.node.proposer.carry(&self.node.pool, entry, deadline).await?;
-        self.applied(carried.log_index, deadline, true).await?;
-        Ok(carried)
+    async fn propose_or_forward(&self, entry: Entry, deadline: Instant) -> Result<ForwardedProposal, Error> {
+        let forwarded = self.node.proposer.propose_or_forward(&self.node.pool, entry, deadline).await?;
+        self.applied(forwarded.log_index, deadline, true).await?;
+        Ok(forwarded)
     }
 
     /// Returns the state at the requested consistency, on leader and follower alike. During a leader change, a

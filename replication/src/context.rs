@@ -9,7 +9,7 @@ use raft::env::Clock;
 use statemachine::{ClusterId, Command, Conditions, Origin, Request};
 use tokio::time::Instant;
 
-use crate::ports::{Expect, Link};
+use crate::ports::{ExpectedIdentity, Link};
 use crate::wire::Header;
 
 /// Known addresses of a destination, beside those in the mesh state.
@@ -29,7 +29,7 @@ pub(crate) struct Context {
     pub random: Arc<dyn Fn() -> u128 + Send + Sync>,
     /// The addresses of `[replication] follow`.
     pub follow: Vec<String>,
-    pub routes: Mutex<BTreeMap<Expect, Route>>,
+    pub routes: Mutex<BTreeMap<ExpectedIdentity, Route>>,
 }
 
 impl Context {

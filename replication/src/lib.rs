@@ -24,6 +24,6 @@ mod tails;
 mod wire;
 
 pub use handle::{Config, Handle, Running, start};
-pub use ports::{Expect, Lane, Link, LinkError, Remote};
+pub use ports::{ExpectedIdentity, Lane, Link, LinkError, Remote};
 pub use stream::{Counters, LinkState};
 pub use wire::PAYLOAD_BYTES_MAX;

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 /// The identity that the far side has to prove with its certificate.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Expect {
+pub enum ExpectedIdentity {
     /// A node of this cluster.
     Cluster(ClusterId),
     /// A node of any cluster of the mesh.
@@ -32,7 +32,7 @@ pub struct Remote {
     /// `host:port` of an API listener or of the witness.
     pub address: String,
     /// The identity expected there.
-    pub expect: Expect,
+    pub expect: ExpectedIdentity,
     /// The traffic class.
     pub lane: Lane,
 }

@@ -11,7 +11,7 @@ use statemachine::ClusterId;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::context::Context;
-use crate::ports::{Expect, Lane, LinkError, Remote};
+use crate::ports::{ExpectedIdentity, Lane, LinkError, Remote};
 use crate::wire::{Frame, Refusal, Request, Response};
 
 /// Time without a response after which a call also goes to the cluster's other addresses.
@@ -57,7 +57,7 @@ fn without_errno(mut why: String) -> String {
 impl Context {
     /// Calls a cluster's leader on the control lane. The request may arrive more than once.
     pub async fn call(&self, to: &ClusterId, request: Request, deadline: Instant) -> Result<Response, CallError> {
-        let to = Expect::Cluster(to.clone());
+        let to = ExpectedIdentity::Cluster(to.clone());
         Ok(self.call_leader(&to, Lane::Control, request, deadline).await?.body)
     }
 
@@ -65,7 +65,7 @@ impl Context {
     pub async fn call_witness(&self, address: &str, body: Request, deadline: Instant) -> Result<Response, CallError> {
         let remote = Remote {
             address: address.to_owned(),
-            expect: Expect::Witness,
+            expect: ExpectedIdentity::Witness,
             lane: Lane::Control,
         };
         let header = self.header();
@@ -78,7 +78,7 @@ impl Context {
     /// Calls the last known leader. If it fails or is slow, calls all other addresses and follows their redirects.
     pub async fn call_leader(
         &self,
-        to: &Expect,
+        to: &ExpectedIdentity,
         lane: Lane,
         body: Request,
         deadline: Instant,
@@ -152,8 +152,8 @@ impl Context {
     }
 
     /// Returns a destination's addresses, the last known leader first. May hold duplicates.
-    fn addresses(&self, to: &Expect) -> Vec<String> {
-        if matches!(to, Expect::Cluster(id) if id == self.own()) {
+    fn addresses(&self, to: &ExpectedIdentity) -> Vec<String> {
+        if matches!(to, ExpectedIdentity::Cluster(id) if id == self.own()) {
             return self.raft.status().leader.into_iter().map(|leader| leader.api).collect();
         }
         let mut addresses = Vec::new();
@@ -161,7 +161,7 @@ impl Context {
             addresses.extend(route.leader.iter().chain(&route.reported).cloned());
         }
         match to {
-            Expect::Cluster(id) => {
+            ExpectedIdentity::Cluster(id) => {
                 let view = self.raft.view();
                 let mesh = &view.state().mesh;
                 if let Some(descriptor) = mesh.cluster(id) {
@@ -171,8 +171,8 @@ impl Context {
                     addresses.extend_from_slice(&enrolled.api_endpoints);
                 }
             }
-            Expect::AnyCluster => addresses.extend_from_slice(&self.follow),
-            Expect::Witness => {}
+            ExpectedIdentity::AnyCluster => addresses.extend_from_slice(&self.follow),
+            ExpectedIdentity::Witness => {}
         }
         addresses
     }
@@ -180,7 +180,7 @@ impl Context {
     /// Remembers a cluster's endpoints as reported over the link. They may be newer than this cluster's mesh state.
     pub fn learn_endpoints(&self, cluster: &ClusterId, mut endpoints: Vec<String>) {
         endpoints.truncate(ADDRESSES_MAX / 4);
-        let (mut routes, to) = (self.routes.lock(), Expect::Cluster(cluster.clone()));
+        let (mut routes, to) = (self.routes.lock(), ExpectedIdentity::Cluster(cluster.clone()));
         if routes.len() < ROUTES_MAX || routes.contains_key(&to) {
             routes.entry(to).or_default().reported = endpoints;
         }
@@ -191,7 +191,7 @@ impl Context {
         let address = self
             .routes
             .lock()
-            .get(&Expect::Cluster(cluster.clone()))?
+            .get(&ExpectedIdentity::Cluster(cluster.clone()))?
             .leader
             .clone()?;
         self.link.transport(&address)

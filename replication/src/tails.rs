@@ -13,7 +13,7 @@ use statemachine::{ClusterId, Hash, Outcome, Rejection, Revision, Unit};
 use tokio::time::{Instant, timeout_at};
 
 use crate::context::Context;
-use crate::ports::{Expect, Lane};
+use crate::ports::{ExpectedIdentity, Lane};
 use crate::wire;
 use crate::wire::stream::{Request, Response, TailQuery};
 
@@ -143,7 +143,7 @@ impl Tails {
             return timeout_at(deadline, self.page(query)).await.ok()?.ok();
         }
         let (to, request) = (
-            Expect::Cluster(id.clone()),
+            ExpectedIdentity::Cluster(id.clone()),
             wire::Request::Stream(Request::Tails(query)),
         );
         match self

@@ -27,9 +27,9 @@ pub const UNIT_BYTES_MAX: usize = 1024 * 1024;
 
 /// The result of applying an entry, with the rows to store.
 #[derive(Debug)]
-pub struct Applied {
+pub struct ApplyOutput {
     /// The result.
-    pub answer: ApplyOutcome,
+    pub outcome: ApplyOutcome,
     /// Rows to store together with [`State::head_row`].
     pub rows: Vec<RowChange>,
 }
@@ -42,7 +42,7 @@ pub enum ApplyOutcome {
     /// The entry took no revision, because the mesh is not initialized, is frozen, or is not active in this cluster.
     Refused(Rejection),
     /// A replicated unit that is part of the state already.
-    AlreadyHere,
+    AlreadyApplied,
     /// A replicated unit that was rejected.
     ReplicationRefused(ReplicationRefused),
     /// A change of the cluster partition.
@@ -56,11 +56,11 @@ pub enum ApplyOutcome {
 impl ApplyOutcome {
     /// Returns the units that the entry added to the history, in order.
     pub fn units(&self) -> impl DoubleEndedIterator<Item = &Arc<Recorded>> {
-        let answers = match self {
-            Self::Batch(answers) => answers.as_slice(),
+        let outcomes = match self {
+            Self::Batch(outcomes) => outcomes.as_slice(),
             single => std::slice::from_ref(single),
         };
-        answers.iter().filter_map(|answer| match answer {
+        outcomes.iter().filter_map(|outcome| match outcome {
             Self::Recorded(recorded) => Some(recorded),
             _ => None,
         })
@@ -68,9 +68,9 @@ impl ApplyOutcome {
 }
 
 /// Applies one entry.
-pub fn apply(state: &mut State, entry: &Entry) -> Applied {
+pub fn apply(state: &mut State, entry: &Entry) -> ApplyOutput {
     let mut rows = Vec::with_capacity(ROWS_USUAL);
-    let answer = match entry {
+    let outcome = match entry {
         Entry::Command(proposal) => commit_command(state, proposal, &mut rows),
         Entry::Replicated(one) => replicate::apply_unit(state, &one.unit, one.chain, FEATURE_LEVEL, &mut rows),
         Entry::Batch(batch) => ApplyOutcome::Batch(replicate::batch(state, batch, &mut rows)),
@@ -78,7 +78,7 @@ pub fn apply(state: &mut State, entry: &Entry) -> Applied {
         Entry::Cluster(command) if gate::is_outdated(state, command) => ApplyOutcome::Cluster(cluster::Outcome::Unchanged),
         Entry::Cluster(command) => ApplyOutcome::Cluster(state.cluster.apply(command, &mut rows)),
     };
-    Applied { answer, rows }
+    ApplyOutput { outcome, rows }
 }
 
 /// Runs a command on a clone of the state, as if it had all required approvals.
@@ -91,7 +91,7 @@ pub fn dry_run(state: &State, proposal: &Proposal) -> ApplyOutcome {
 #[must_use]
 pub fn preview(state: &State, proposal: &Proposal) -> Preview {
     let checks = Checks::default();
-    let answer = command(
+    let outcome = command(
         &mut state.clone(),
         proposal,
         &mut Vec::new(),
@@ -102,7 +102,7 @@ pub fn preview(state: &State, proposal: &Proposal) -> Preview {
     let rules = proposal.command.handler().rules().iter();
     let not_made = rules.filter(|rule| !is_made(rule)).copied().collect();
     Preview {
-        answer,
+        outcome,
         checks,
         not_made,
         approvers: staging::asked(&state.mesh, proposal),
@@ -160,7 +160,7 @@ fn build_unit(state: &State, proposal: &Proposal, run: RunMode<'_>) -> Result<(U
         },
     };
     let outcome = decide(&view, proposal, run)
-        .and_then(|decision| outcome(&view, decision))
+        .and_then(|decision| outcome_of(&view, decision))
         .unwrap_or_else(Outcome::Rejected);
     let target = handler
         .target()
@@ -219,7 +219,7 @@ enum Decision {
     Replay(Revision),
 }
 
-fn outcome(view: &View<'_>, decision: Decision) -> Result<Outcome, Rejection> {
+fn outcome_of(view: &View<'_>, decision: Decision) -> Result<Outcome, Rejection> {
     match decision {
         Decision::Do(Staged::Not(effects)) => {
             let (changes, events) = changes(view, effects)?;

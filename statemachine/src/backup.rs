@@ -20,7 +20,7 @@ mod encode;
 use serde::{Deserialize, Serialize};
 
 pub use self::{
-    check::{Check, Checked, Contents, VerifyError},
+    check::{Check, VerifiedBackup, Contents, VerifyError},
     decode::{Damage, Decoder},
     encode::Encoder,
 };

@@ -37,7 +37,7 @@ pub struct Checks(RefCell<Vec<Check>>);
 #[derive(Debug)]
 pub struct Preview {
     /// The predicted result.
-    pub answer: ApplyOutcome,
+    pub outcome: ApplyOutcome,
     /// The checks that were made, in order; only the last may have failed.
     pub checks: Vec<Check>,
     /// Rules that were not evaluated, because an earlier one failed or the command would change nothing.

@@ -54,12 +54,12 @@ pub enum Outcome {
     /// The seeding goes on.
     Staged,
     /// The seed is the cluster's state now.
-    Switched(Box<Switched>),
+    Switched(Box<SeedSummary>),
 }
 
 /// The result of a finished seeding.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Switched {
+pub struct SeedSummary {
     /// The position of the new state.
     pub position: Position,
     /// The units that the new history lacks, if any.

@@ -339,7 +339,7 @@ mod tests {
                 command,
             };
             let entry = Entry::Command(Box::new(request.stamp(Stamp::default())));
-            match apply(&mut state, &entry).answer {
+            match apply(&mut state, &entry).outcome {
                 ApplyOutcome::Recorded(recorded) => recorded.unit.outcome.clone(),
                 answer => panic!("{answer:?}"),
             }

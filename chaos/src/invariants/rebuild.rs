@@ -16,7 +16,7 @@ pub(super) fn check(evidence: &Evidence) -> Findings {
             unit: recorded.bytes.to_vec(),
             chain: recorded.chain,
         });
-        let answer = apply(&mut state, &entry).answer;
+        let answer = apply(&mut state, &entry).outcome;
         findings.check(matches!(answer, ApplyOutcome::Recorded(_)), || {
             format!("{}: {answer:?}", recorded.unit.position)
         });

@@ -45,7 +45,7 @@ impl HistoryBuilder {
             conditions: Conditions::default(),
             command: command.into(),
         };
-        match apply(&mut self.state, &Entry::Command(Box::new(proposal))).answer {
+        match apply(&mut self.state, &Entry::Command(Box::new(proposal))).outcome {
             ApplyOutcome::Recorded(recorded) => {
                 self.units.push(recorded.clone());
                 recorded

@@ -5,7 +5,7 @@ mod export;
 mod list;
 mod tail;
 mod verify;
-mod which;
+mod filter;
 
 use clap::Subcommand;
 

@@ -11,7 +11,7 @@ mod register;
 mod set;
 mod uncordon;
 mod undrain;
-mod which;
+mod selection;
 
 use clap::Subcommand;
 

@@ -15,7 +15,7 @@ mod rebalance;
 mod resume;
 mod simulate;
 mod watch;
-mod which;
+mod selection;
 
 use clap::Subcommand;
 
@@ -40,15 +40,15 @@ pub enum Verb {
     #[command(name = "move")]
     MoveTo(move_to::Args),
     /// Cancel a move that has not switched owners yet
-    CancelMove(which::Args),
+    CancelMove(selection::Args),
     /// Keep a shard on its current owner; it is still served
-    Pause(which::Args),
+    Pause(selection::Args),
     /// Allow a paused shard to move again
-    Resume(which::Args),
+    Resume(selection::Args),
     /// Stop serving a shard (asks)
-    Disable(which::Args),
+    Disable(selection::Args),
     /// Serve a disabled shard again, under a new fencing token
-    Enable(which::Args),
+    Enable(selection::Args),
     /// Stream changes to shards
     Watch(watch::Args),
     /// Move shards by load: plan, approve, follow, stop, undo, explain

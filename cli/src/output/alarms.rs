@@ -3,7 +3,7 @@
 use proto::v1::Alarm;
 
 use super::{
-    Look, clean, style,
+    DisplayOptions, clean, style,
     table::{self, Text},
     time,
 };
@@ -25,7 +25,7 @@ pub fn node(alarm: &Alarm) -> Text {
 }
 
 /// Returns a table of alarms.
-pub fn table(alarms: &[Alarm], look: Look) -> String {
+pub fn table(alarms: &[Alarm], look: DisplayOptions) -> String {
     let rows = alarms.iter().map(|alarm| {
         let since = if look.wide {
             time::rfc3339(alarm.since.as_ref())

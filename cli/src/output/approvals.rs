@@ -3,7 +3,7 @@
 use proto::v1::{Approval, approval};
 
 use super::{
-    Look, Show,
+    DisplayOptions, Show,
     diff::{self, Difference},
     style,
     table::Text,
@@ -80,7 +80,7 @@ impl Show for Approval {
         header
     }
 
-    fn row(&self, look: Look) -> Vec<Text> {
+    fn row(&self, look: DisplayOptions) -> Vec<Text> {
         let time = |time: &Option<prost_types::Timestamp>| match look.wide {
             true => rfc3339(time.as_ref()),
             false => relative(time.as_ref(), look.now),
@@ -111,7 +111,7 @@ impl Show for Approval {
         row
     }
 
-    fn details(&self, look: Look) -> Vec<(&'static str, Text)> {
+    fn details(&self, look: DisplayOptions) -> Vec<(&'static str, Text)> {
         let dependencies: Vec<&str> = self.dependencies.iter().map(|one| one.record.as_str()).collect();
         let mut lines: Vec<_> = Self::header(false).into_iter().zip(self.row(look)).collect();
         lines.extend([

@@ -4,7 +4,7 @@ use api_input::milliseconds::respell;
 use proto::v1::{AuditCheckpoint, AuditRecord, audit_record};
 
 use super::{
-    Look, Show, style,
+    DisplayOptions, Show, style,
     table::Text,
     time::{relative, rfc3339},
     word,
@@ -45,7 +45,7 @@ impl Show for AuditRecord {
         header
     }
 
-    fn row(&self, look: Look) -> Vec<Text> {
+    fn row(&self, look: DisplayOptions) -> Vec<Text> {
         let at = self.proposed_at.as_ref();
         let mut row = vec![
             self.revision.into(),
@@ -76,10 +76,10 @@ impl Show for AuditRecord {
         row
     }
 
-    fn details(&self, look: Look) -> Vec<(&'static str, Text)> {
+    fn details(&self, look: DisplayOptions) -> Vec<(&'static str, Text)> {
         Self::header(true)
             .into_iter()
-            .zip(self.row(Look { wide: true, ..look }))
+            .zip(self.row(DisplayOptions { wide: true, ..look }))
             .collect()
     }
 }
@@ -93,7 +93,7 @@ impl Show for AuditCheckpoint {
         vec!["revision", "recorded", "node", "hash"]
     }
 
-    fn row(&self, _: Look) -> Vec<Text> {
+    fn row(&self, _: DisplayOptions) -> Vec<Text> {
         vec![
             self.revision.into(),
             self.recorded_revision.into(),
@@ -102,7 +102,7 @@ impl Show for AuditCheckpoint {
         ]
     }
 
-    fn details(&self, look: Look) -> Vec<(&'static str, Text)> {
+    fn details(&self, look: DisplayOptions) -> Vec<(&'static str, Text)> {
         Self::header(true).into_iter().zip(self.row(look)).collect()
     }
 }

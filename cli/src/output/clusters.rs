@@ -3,7 +3,7 @@
 use proto::v1::{Cluster, cluster};
 
 use super::{
-    Look, Show, list, pairs, style,
+    DisplayOptions, Show, list, pairs, style,
     table::Text,
     time::{relative, rfc3339},
     word,
@@ -54,7 +54,7 @@ impl Show for Cluster {
         header
     }
 
-    fn row(&self, look: Look) -> Vec<Text> {
+    fn row(&self, look: DisplayOptions) -> Vec<Text> {
         let changed = self.changed_at.as_ref();
         let mut row = vec![
             Text::new(&self.id),
@@ -82,7 +82,7 @@ impl Show for Cluster {
         row
     }
 
-    fn details(&self, look: Look) -> Vec<(&'static str, Text)> {
+    fn details(&self, look: DisplayOptions) -> Vec<(&'static str, Text)> {
         let time = |time: &Option<prost_types::Timestamp>| match look.wide {
             true => rfc3339(time.as_ref()),
             false => relative(time.as_ref(), look.now),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use proto::v1::{Config, ConfigVersion, Setting, setting::Source};
 
 use super::{
-    Look, Show, clean,
+    DisplayOptions, Show, clean,
     diff::Difference,
     style,
     table::Text,
@@ -66,7 +66,7 @@ impl Show for Setting {
         header
     }
 
-    fn row(&self, look: Look) -> Vec<Text> {
+    fn row(&self, look: DisplayOptions) -> Vec<Text> {
         let number = |number| Text::from(value(number, &self.unit));
         let (default, min, max) = match (self.choices.first(), self.choices.last()) {
             (Some(first), Some(last)) => (Text::new(&self.default_choice), Text::new(first), Text::new(last)),
@@ -86,7 +86,7 @@ impl Show for Setting {
         row
     }
 
-    fn details(&self, look: Look) -> Vec<(&'static str, Text)> {
+    fn details(&self, look: DisplayOptions) -> Vec<(&'static str, Text)> {
         let mut lines: Vec<_> = Self::header(false).into_iter().zip(self.row(look)).collect();
         lines.push(("unit", Text::new(&self.unit)));
         lines.push(("choices", Text::new(&self.choices.join(", "))));
@@ -143,7 +143,7 @@ impl Show for Config {
         vec!["version", "revision", "changed", "set"]
     }
 
-    fn row(&self, look: Look) -> Vec<Text> {
+    fn row(&self, look: DisplayOptions) -> Vec<Text> {
         let set = self.items.iter().filter(|setting| setting.source() == Source::Set);
         let set: Vec<String> = set
             .map(|setting| format!("{}={}", setting.name, shown(setting)))
@@ -160,7 +160,7 @@ impl Show for Config {
         ]
     }
 
-    fn details(&self, look: Look) -> Vec<(&'static str, Text)> {
+    fn details(&self, look: DisplayOptions) -> Vec<(&'static str, Text)> {
         let mut lines: Vec<_> = Self::header(true).into_iter().zip(self.row(look)).collect();
         lines.push(("etag", Text::new(&self.etag)));
         if self.rollback_of != 0 {
@@ -183,7 +183,7 @@ impl Show for ConfigVersion {
         header
     }
 
-    fn row(&self, look: Look) -> Vec<Text> {
+    fn row(&self, look: DisplayOptions) -> Vec<Text> {
         let changes = self.changes.iter();
         let changes: Vec<String> = changes
             .map(|change| {
@@ -217,10 +217,10 @@ impl Show for ConfigVersion {
         row
     }
 
-    fn details(&self, look: Look) -> Vec<(&'static str, Text)> {
+    fn details(&self, look: DisplayOptions) -> Vec<(&'static str, Text)> {
         Self::header(true)
             .into_iter()
-            .zip(self.row(Look { wide: true, ..look }))
+            .zip(self.row(DisplayOptions { wide: true, ..look }))
             .collect()
     }
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proto::v1::{ShardLoad, shard};
 
 use super::{
-    Look, count, style,
+    DisplayOptions, count, style,
     table::{self, Text},
 };
 use crate::{peers::Peers, weights::Weights};
@@ -66,7 +66,7 @@ impl ShardCounts {
     }
 
     /// Returns a summary line, then one row per peer, compared with its weighted share.
-    pub fn render(&self, known: &Peers, look: Look) -> String {
+    pub fn render(&self, known: &Peers, look: DisplayOptions) -> String {
         let mut parts = Vec::new();
         for (status, number) in &self.statuses {
             let status = shard::Status::try_from(*status).unwrap_or_default();
@@ -112,7 +112,7 @@ pub fn owned_by_silent(shards: Option<u64>) -> Option<String> {
 }
 
 /// Renders each peer's current shards, compared with its weighted share.
-pub fn now(loads: &[ShardLoad], weights: &Weights, look: Look) -> String {
+pub fn now(loads: &[ShardLoad], weights: &Weights, look: DisplayOptions) -> String {
     let rows = loads.iter().map(|load| Row {
         peer: load.peer.clone(),
         owned: load.owned_after.into(),
@@ -124,7 +124,7 @@ pub fn now(loads: &[ShardLoad], weights: &Weights, look: Look) -> String {
 }
 
 /// Renders each peer's shards before and after a change, compared with its weighted share.
-pub fn change(loads: &[ShardLoad], weights: &Weights, look: Look) -> String {
+pub fn change(loads: &[ShardLoad], weights: &Weights, look: DisplayOptions) -> String {
     let rows = loads.iter().map(|load| Row {
         peer: load.peer.clone(),
         owned: load.owned_after.into(),
@@ -189,7 +189,7 @@ impl Scale {
     }
 }
 
-fn render(mut rows: Vec<Row>, look: Look) -> String {
+fn render(mut rows: Vec<Row>, look: DisplayOptions) -> String {
     let owning = || rows.iter().map(|row| row.owned).filter(|owned| *owned > 0);
     let scale = Scale {
         total: owning().sum(),
@@ -238,7 +238,7 @@ fn render(mut rows: Vec<Row>, look: Look) -> String {
     text
 }
 
-fn table_of(rows: &[Row], scale: Scale, look: Look) -> String {
+fn table_of(rows: &[Row], scale: Scale, look: DisplayOptions) -> String {
     let changes = rows.iter().any(|row| row.before.is_some());
     let copies = rows
         .iter()
@@ -285,7 +285,7 @@ fn signed(before: u64, after: u64) -> Text {
 mod tests {
     use super::*;
 
-    const LOOK: Look = Look {
+    const LOOK: DisplayOptions = DisplayOptions {
         wide: false,
         colour: false,
         now: jiff::Timestamp::UNIX_EPOCH,
@@ -376,7 +376,7 @@ mod tests {
             "{text}"
         );
         assert!(text.contains("970 between them"), "{text}");
-        let wide = now(&loads, &Weights::default(), Look { wide: true, ..LOOK });
+        let wide = now(&loads, &Weights::default(), DisplayOptions { wide: true, ..LOOK });
         assert_eq!(wide.lines().count(), 1 + 1 + 1_000);
     }
 }

@@ -2,7 +2,7 @@
 
 use proto::v1::{Compaction, History};
 
-use super::{Look, Show, table::Text};
+use super::{DisplayOptions, Show, table::Text};
 
 impl Show for History {
     fn name(&self) -> String {
@@ -13,7 +13,7 @@ impl Show for History {
         vec!["oldest", "newest", "last checkpoint", "checkpoints", "etag"]
     }
 
-    fn row(&self, _: Look) -> Vec<Text> {
+    fn row(&self, _: DisplayOptions) -> Vec<Text> {
         vec![
             self.oldest_revision.into(),
             self.revision.into(),
@@ -26,7 +26,7 @@ impl Show for History {
         ]
     }
 
-    fn details(&self, look: Look) -> Vec<(&'static str, Text)> {
+    fn details(&self, look: DisplayOptions) -> Vec<(&'static str, Text)> {
         Self::header(true).into_iter().zip(self.row(look)).collect()
     }
 }
@@ -40,11 +40,11 @@ impl Show for Compaction {
         vec!["oldest", "etag"]
     }
 
-    fn row(&self, _: Look) -> Vec<Text> {
+    fn row(&self, _: DisplayOptions) -> Vec<Text> {
         vec![self.oldest_revision.into(), Text::new(&self.etag)]
     }
 
-    fn details(&self, look: Look) -> Vec<(&'static str, Text)> {
+    fn details(&self, look: DisplayOptions) -> Vec<(&'static str, Text)> {
         Self::header(true).into_iter().zip(self.row(look)).collect()
     }
 }

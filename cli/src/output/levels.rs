@@ -3,12 +3,12 @@
 use proto::v1::LogLevel;
 
 use super::{
-    Look, Show, style,
+    DisplayOptions, Show, style,
     table::Text,
     time::{relative, rfc3339},
 };
 
-fn until(level: &LogLevel, look: Look) -> String {
+fn until(level: &LogLevel, look: DisplayOptions) -> String {
     if look.wide {
         rfc3339(level.until.as_ref())
     } else {
@@ -34,7 +34,7 @@ impl Show for LogLevel {
         vec!["node", "filter", "ends", "then"]
     }
 
-    fn row(&self, look: Look) -> Vec<Text> {
+    fn row(&self, look: DisplayOptions) -> Vec<Text> {
         vec![
             self.node.into(),
             filter(self),
@@ -43,7 +43,7 @@ impl Show for LogLevel {
         ]
     }
 
-    fn details(&self, look: Look) -> Vec<(&'static str, Text)> {
+    fn details(&self, look: DisplayOptions) -> Vec<(&'static str, Text)> {
         vec![
             ("node", self.node.into()),
             ("filter", filter(self)),

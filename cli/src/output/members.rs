@@ -2,10 +2,10 @@
 
 use proto::v1::ListMembersResponse;
 
-use super::{Look, status, table};
+use super::{DisplayOptions, status, table};
 
 /// Lays out the members, the removed nodes, and any voter change in progress.
-pub fn screen(answer: &ListMembersResponse, look: Look) -> String {
+pub fn screen(answer: &ListMembersResponse, look: DisplayOptions) -> String {
     let rows = answer.items.iter().map(|node| status::row(node, look));
     let mut out = table::rows(&status::header(look), rows, look);
     if !answer.removed.is_empty() {

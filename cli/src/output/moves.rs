@@ -2,14 +2,14 @@
 
 use proto::v1::{DiffShardsResponse, ShardChange, SimulateShardsResponse, simulate_shards_response::Guardrail};
 
-use super::{Look, Show as _, clean, count, distribution, namespaces::duration, percent, style, table};
+use super::{DisplayOptions, Show as _, clean, count, distribution, namespaces::duration, percent, style, table};
 use crate::weights::Weights;
 
 /// Maximum number of changes in a table. `wide` shows all that the mesh sent.
 const CHANGES_MAX: usize = 20;
 
 /// Lays out the result of a simulation.
-pub fn simulation(answer: &SimulateShardsResponse, weights: &Weights, look: Look) -> String {
+pub fn simulation(answer: &SimulateShardsResponse, weights: &Weights, look: DisplayOptions) -> String {
     let mut text = format!(
         "{} of {} would move ({}), {} of them unavoidably",
         answer.moved,
@@ -66,7 +66,7 @@ fn line(guardrail: &Guardrail, colour: bool) -> String {
 }
 
 /// Lays out the diff between two revisions.
-pub fn difference(answer: &DiffShardsResponse, look: Look) -> String {
+pub fn difference(answer: &DiffShardsResponse, look: DisplayOptions) -> String {
     let (from, to) = (answer.from_revision, answer.to_revision);
     if answer.changes.is_empty() {
         return format!("no shard differs between revision {from} and {to}\n");
@@ -113,7 +113,7 @@ fn others(answer: &DiffShardsResponse) -> String {
     }
 }
 
-fn changes(changes: &[ShardChange], truncated: bool, look: Look) -> String {
+fn changes(changes: &[ShardChange], truncated: bool, look: DisplayOptions) -> String {
     if changes.is_empty() {
         return String::new();
     }

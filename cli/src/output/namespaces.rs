@@ -5,7 +5,7 @@ use std::time::Duration;
 use proto::v1::{Namespace, namespace};
 
 use super::{
-    Look, Show, percent, style,
+    DisplayOptions, Show, percent, style,
     table::Text,
     time::{relative, rfc3339},
     word,
@@ -121,7 +121,7 @@ impl Show for Namespace {
         header
     }
 
-    fn row(&self, look: Look) -> Vec<Text> {
+    fn row(&self, look: DisplayOptions) -> Vec<Text> {
         let changed = self.changed_at.as_ref();
         let mut row = vec![
             Text::new(&self.id),
@@ -151,7 +151,7 @@ impl Show for Namespace {
         row
     }
 
-    fn details(&self, look: Look) -> Vec<(&'static str, Text)> {
+    fn details(&self, look: DisplayOptions) -> Vec<(&'static str, Text)> {
         let time = |time: &Option<prost_types::Timestamp>| match look.wide {
             true => rfc3339(time.as_ref()),
             false => relative(time.as_ref(), look.now),

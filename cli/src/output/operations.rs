@@ -3,7 +3,7 @@
 use proto::v1::{Operation, operation};
 
 use super::{
-    Look, Show, style,
+    DisplayOptions, Show, style,
     table::Text,
     time::{relative, rfc3339},
     word,
@@ -70,7 +70,7 @@ impl Show for Operation {
         header
     }
 
-    fn row(&self, look: Look) -> Vec<Text> {
+    fn row(&self, look: DisplayOptions) -> Vec<Text> {
         let started = self.created_at.as_ref();
         let mut row = vec![
             Text::new(&self.id),
@@ -98,7 +98,7 @@ impl Show for Operation {
         row
     }
 
-    fn details(&self, look: Look) -> Vec<(&'static str, Text)> {
+    fn details(&self, look: DisplayOptions) -> Vec<(&'static str, Text)> {
         let time = |time: &Option<prost_types::Timestamp>| match look.wide {
             true => rfc3339(time.as_ref()),
             false => relative(time.as_ref(), look.now),

@@ -3,7 +3,7 @@
 use proto::v1::{Presence, presence};
 
 use super::{
-    Look, Show, peers, style,
+    DisplayOptions, Show, peers, style,
     table::Text,
     time::{relative, rfc3339},
     word,
@@ -29,7 +29,7 @@ fn used(presence: &Presence) -> Text {
 }
 
 /// Returns the hottest shards with their load, and the number of those left out: `orders/3=80,orders/7=12,+14`.
-fn hottest(presence: &Presence, look: Look) -> Text {
+fn hottest(presence: &Presence, look: DisplayOptions) -> Text {
     let shards = presence
         .hottest
         .iter()
@@ -67,7 +67,7 @@ impl Show for Presence {
         header
     }
 
-    fn row(&self, look: Look) -> Vec<Text> {
+    fn row(&self, look: DisplayOptions) -> Vec<Text> {
         let heard = self.heard_at.as_ref();
         let figure = |figure: u64| match heard {
             Some(_) => Text::from(figure),
@@ -96,10 +96,10 @@ impl Show for Presence {
         row
     }
 
-    fn details(&self, look: Look) -> Vec<(&'static str, Text)> {
+    fn details(&self, look: DisplayOptions) -> Vec<(&'static str, Text)> {
         Self::header(true)
             .into_iter()
-            .zip(self.row(Look { wide: true, ..look }))
+            .zip(self.row(DisplayOptions { wide: true, ..look }))
             .collect()
     }
 }

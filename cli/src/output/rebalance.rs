@@ -8,13 +8,13 @@ mod moves;
 pub mod plan;
 pub mod progress;
 
-use super::Look;
+use super::DisplayOptions;
 
 /// The most rows of a table, unless the format is `wide`.
 const ROWS_MAX: usize = 20;
 
 /// Removes the rows that a table has no room for, and returns them.
-fn cut<T>(rows: &mut Vec<T>, look: Look) -> Vec<T> {
+fn cut<T>(rows: &mut Vec<T>, look: DisplayOptions) -> Vec<T> {
     match look.wide {
         true => Vec::new(),
         false => rows.split_off(rows.len().min(ROWS_MAX)),

@@ -6,7 +6,7 @@ pub mod tails;
 use proto::v1::{ReplicationStatus, replication_status::Cluster};
 
 use super::{
-    Look, clean, count, style,
+    DisplayOptions, clean, count, style,
     table::{self, Text},
     time,
 };
@@ -15,7 +15,7 @@ use super::{
 const FRESH_CONTACT_S: i64 = 3;
 
 /// Lays out a status, without the next command.
-pub fn screen(status: &ReplicationStatus, look: Look) -> String {
+pub fn screen(status: &ReplicationStatus, look: DisplayOptions) -> String {
     let role = find(status, &status.answered_by).map_or("unknown", |own| &own.role);
     let title = format!(
         "mesh {}, epoch {} · answered by {}, which is {role}",
@@ -70,7 +70,7 @@ fn last_contact(cluster: &Cluster) -> Option<&prost_types::Timestamp> {
     cluster.last_contact.as_ref().filter(|time| time.seconds > 0)
 }
 
-fn row(status: &ReplicationStatus, cluster: &Cluster, look: Look) -> Vec<Text> {
+fn row(status: &ReplicationStatus, cluster: &Cluster, look: DisplayOptions) -> Vec<Text> {
     let is_active = cluster.id == status.active;
     let is_cut_off = find(status, &status.answered_by).is_some_and(|own| own.lag_is_bound);
     let may_have_more = cluster.id != status.answered_by && (cluster.lag_is_bound || is_active && is_cut_off);
@@ -101,7 +101,7 @@ fn row(status: &ReplicationStatus, cluster: &Cluster, look: Look) -> Vec<Text> {
     row
 }
 
-fn behind(status: &ReplicationStatus, cluster: &Cluster, look: Look) -> Text {
+fn behind(status: &ReplicationStatus, cluster: &Cluster, look: DisplayOptions) -> Text {
     let lag = match cluster.lag_revisions {
         0 => seconds(cluster.lag_seconds),
         revisions => format!("{} ({})", seconds(cluster.lag_seconds), count(revisions, "revision")),
@@ -154,7 +154,7 @@ fn can_take_over(cluster: &Cluster) -> Text {
 }
 
 /// Returns the lines below the table. Healthy fencing is shown only in the wide format.
-fn notes(status: &ReplicationStatus, look: Look) -> Vec<String> {
+fn notes(status: &ReplicationStatus, look: DisplayOptions) -> Vec<String> {
     let with_reason = |line: String, why: &str| match why {
         "" => look.wide.then_some(line),
         why => Some(format!("{line} ({why})")),

@@ -2,7 +2,7 @@
 
 use proto::v1::Revocation;
 
-use super::{Look, Show, table::Text, time};
+use super::{DisplayOptions, Show, table::Text, time};
 
 impl Show for Revocation {
     fn name(&self) -> String {
@@ -13,7 +13,7 @@ impl Show for Revocation {
         vec!["subject", "not before", "revoked by", "reason"]
     }
 
-    fn row(&self, _look: Look) -> Vec<Text> {
+    fn row(&self, _look: DisplayOptions) -> Vec<Text> {
         vec![
             Text::new(&self.subject),
             time::rfc3339(self.not_before.as_ref()).into(),
@@ -22,7 +22,7 @@ impl Show for Revocation {
         ]
     }
 
-    fn details(&self, look: Look) -> Vec<(&'static str, Text)> {
+    fn details(&self, look: DisplayOptions) -> Vec<(&'static str, Text)> {
         Self::header(look.wide).into_iter().zip(self.row(look)).collect()
     }
 }

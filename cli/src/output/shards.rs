@@ -3,7 +3,7 @@
 use proto::v1::{FencingToken, Shard, ShardChange, list_shard_history_response::Entry, shard};
 
 use super::{
-    Look, Show, style,
+    DisplayOptions, Show, style,
     table::Text,
     time::{relative, rfc3339},
     word,
@@ -110,7 +110,7 @@ impl Show for Shard {
         header
     }
 
-    fn row(&self, look: Look) -> Vec<Text> {
+    fn row(&self, look: DisplayOptions) -> Vec<Text> {
         let changed = self.changed_at.as_ref();
         let mut row = vec![
             Text::from(id(self)),
@@ -140,7 +140,7 @@ impl Show for Shard {
         row
     }
 
-    fn details(&self, look: Look) -> Vec<(&'static str, Text)> {
+    fn details(&self, look: DisplayOptions) -> Vec<(&'static str, Text)> {
         let time = |time: &Option<prost_types::Timestamp>| match look.wide {
             true => rfc3339(time.as_ref()),
             false => relative(time.as_ref(), look.now),
@@ -201,7 +201,7 @@ impl Show for Entry {
         header
     }
 
-    fn row(&self, look: Look) -> Vec<Text> {
+    fn row(&self, look: DisplayOptions) -> Vec<Text> {
         let at = self.at.as_ref();
         let shard = self.shard.as_ref();
         let of = |text: &dyn Fn(&Shard) -> Text| shard.map_or_else(|| Text::new(""), text);
@@ -235,10 +235,10 @@ impl Show for Entry {
         row
     }
 
-    fn details(&self, look: Look) -> Vec<(&'static str, Text)> {
+    fn details(&self, look: DisplayOptions) -> Vec<(&'static str, Text)> {
         Self::header(true)
             .into_iter()
-            .zip(self.row(Look { wide: true, ..look }))
+            .zip(self.row(DisplayOptions { wide: true, ..look }))
             .collect()
     }
 }
@@ -275,7 +275,7 @@ impl Show for ShardChange {
         vec!["shard", "from", "to", "epoch", "why"]
     }
 
-    fn row(&self, _: Look) -> Vec<Text> {
+    fn row(&self, _: DisplayOptions) -> Vec<Text> {
         let side = |owner: &str, there: bool| match (owner, there) {
             (_, false) => Text::new(""),
             ("", true) => Text::from("none").styled(style::RED),
@@ -302,7 +302,7 @@ impl Show for ShardChange {
         ]
     }
 
-    fn details(&self, look: Look) -> Vec<(&'static str, Text)> {
+    fn details(&self, look: DisplayOptions) -> Vec<(&'static str, Text)> {
         Self::header(true).into_iter().zip(self.row(look)).collect()
     }
 }

@@ -3,7 +3,7 @@
 use proto::v1::{Node, Status, node};
 
 use super::{
-    Look, alarms, clean, distribution, style,
+    DisplayOptions, alarms, clean, distribution, style,
     table::{self, Text},
     time::{relative, rfc3339},
     word,
@@ -108,7 +108,7 @@ fn voters(status: &Status) -> usize {
 }
 
 /// Lays out the whole screen. Each warning is paired with its node. `over` is the protocol of the response.
-pub fn screen(status: &Status, warnings: &[(u64, String)], over: &str, look: Look) -> String {
+pub fn screen(status: &Status, warnings: &[(u64, String)], over: &str, look: DisplayOptions) -> String {
     let besides = match (status.alarms.is_empty(), warnings.is_empty()) {
         (false, _) => ", with alarms",
         (true, false) => ", with warnings",
@@ -156,7 +156,7 @@ pub fn screen(status: &Status, warnings: &[(u64, String)], over: &str, look: Loo
     out
 }
 
-fn since(time: Option<&prost_types::Timestamp>, look: Look) -> Text {
+fn since(time: Option<&prost_types::Timestamp>, look: DisplayOptions) -> Text {
     let text = if look.wide {
         rfc3339(time)
     } else {
@@ -173,7 +173,7 @@ fn cluster_role(status: &Status) -> Text {
     Text::from(format!("{role}; {active} is active")).styled(style::YELLOW)
 }
 
-fn summary(status: &Status, over: &str, look: Look) -> Vec<(&'static str, Text)> {
+fn summary(status: &Status, over: &str, look: DisplayOptions) -> Vec<(&'static str, Text)> {
     let leader = match &status.leader {
         Some(leader) if leader.api.is_empty() => format!("node {}, term {}", leader.id, status.term).into(),
         Some(leader) => Text::from(format!("node {} at {}, term {}", leader.id, leader.api, status.term)),
@@ -308,7 +308,7 @@ fn listed(kinds: &[(u32, &str)]) -> String {
 }
 
 /// The columns of a table of nodes.
-pub fn header(look: Look) -> Vec<&'static str> {
+pub fn header(look: DisplayOptions) -> Vec<&'static str> {
     let mut header = vec!["node", "role", "voter", "lag", "last contact", "api"];
     if look.wide {
         header.extend(["raft", "version", "level"]);
@@ -317,7 +317,7 @@ pub fn header(look: Look) -> Vec<&'static str> {
 }
 
 /// One node, a cell for each column.
-pub fn row(node: &Node, look: Look) -> Vec<Text> {
+pub fn row(node: &Node, look: DisplayOptions) -> Vec<Text> {
     let role = Text::from(word(node.role().as_str_name()));
     let role = match node.role() {
         node::Role::Leader => role.styled(style::GREEN),

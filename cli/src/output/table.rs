@@ -8,7 +8,7 @@ use anstyle::Style;
 use comfy_table::{Cell, ContentArrangement, Table, presets};
 
 use self::fit::Layout;
-use super::{Look, clean, style::paint};
+use super::{DisplayOptions, clean, style::paint};
 
 /// Text and its style. The style is applied only if colour is enabled.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -90,7 +90,7 @@ fn display_width(text: &str) -> usize {
 }
 
 /// Lays out a header and rows. Every line ends with a newline and has no trailing spaces.
-pub fn rows(header: &[&str], rows: impl IntoIterator<Item = Vec<Text>>, look: Look) -> String {
+pub fn rows(header: &[&str], rows: impl IntoIterator<Item = Vec<Text>>, look: DisplayOptions) -> String {
     Pages::default().next(header, rows, look)
 }
 
@@ -114,7 +114,7 @@ impl Pages {
     }
 
     /// Lays out the next rows. The header comes first, and again if the layout for a narrow terminal changes.
-    pub fn next(&mut self, header: &[&str], rows: impl IntoIterator<Item = Vec<Text>>, look: Look) -> String {
+    pub fn next(&mut self, header: &[&str], rows: impl IntoIterator<Item = Vec<Text>>, look: DisplayOptions) -> String {
         let rows: Vec<Vec<Text>> = rows.into_iter().collect();
         self.widths.resize(header.len(), 0);
         for row in &rows {
@@ -163,7 +163,7 @@ pub fn details(lines: &[(&str, Text)], colour: bool) -> String {
 }
 
 /// Lays out the details of a record. Lines without a value are left out, unless the format is `wide`.
-pub fn record(mut lines: Vec<(&str, Text)>, look: Look) -> String {
+pub fn record(mut lines: Vec<(&str, Text)>, look: DisplayOptions) -> String {
     lines.retain(|(_, value)| look.wide || !value.is_absent());
     details(&lines, look.colour)
 }
@@ -219,7 +219,7 @@ mod tests {
     use super::super::style;
     use super::*;
 
-    const LOOK: Look = Look {
+    const LOOK: DisplayOptions = DisplayOptions {
         wide: false,
         colour: false,
         now: jiff::Timestamp::UNIX_EPOCH,
@@ -236,7 +236,7 @@ mod tests {
         };
         let table = rows(&["id", "status"], cells(), LOOK);
         assert_eq!(table, "ID        STATUS\np1        active\npeer-two  -\n");
-        let coloured = rows(&["id", "status"], cells(), Look { colour: true, ..LOOK });
+        let coloured = rows(&["id", "status"], cells(), DisplayOptions { colour: true, ..LOOK });
         assert_eq!(coloured.replace("\u{1b}[32m", "").replace("\u{1b}[0m", ""), table);
         assert!(coloured.contains("\u{1b}[32mactive"));
     }
@@ -254,7 +254,7 @@ mod tests {
     fn header_is_repeated_if_a_later_page_needs_a_narrower_layout() {
         let (mut pages, look) = (
             Pages::default(),
-            Look {
+            DisplayOptions {
                 width: Some(20),
                 ..LOOK
             },

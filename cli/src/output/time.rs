@@ -3,10 +3,10 @@
 use jiff::Timestamp;
 use prost_types::Timestamp as ProtoTimestamp;
 
-use super::Look;
+use super::DisplayOptions;
 
 /// Returns a time for a table: in full if it is wide, relative otherwise.
-pub fn shown(time: Option<&ProtoTimestamp>, look: Look) -> String {
+pub fn shown(time: Option<&ProtoTimestamp>, look: DisplayOptions) -> String {
     match look.wide {
         true => rfc3339(time),
         false => relative(time, look.now),

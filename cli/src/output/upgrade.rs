@@ -3,7 +3,7 @@
 use proto::v1::Upgrade;
 
 use super::{
-    Look, clean, style,
+    DisplayOptions, clean, style,
     table::{self, Text},
 };
 
@@ -13,7 +13,7 @@ pub fn name(level: u32) -> String {
 }
 
 /// Lays out the current feature level, each node's release, and the blockers of an upgrade.
-pub fn screen(upgrade: &Upgrade, look: Look) -> String {
+pub fn screen(upgrade: &Upgrade, look: DisplayOptions) -> String {
     let highest = upgrade.nodes.iter().map(|node| node.feature_level).max();
     let next = match highest {
         Some(highest) if highest > upgrade.feature_level && upgrade.blockers.is_empty() => {

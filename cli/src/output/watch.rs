@@ -8,7 +8,7 @@ use proto::v1::{
 };
 
 use super::{
-    Look, Show as _,
+    DisplayOptions, Show as _,
     audit::outcome,
     config, diff, operations,
     rebalance::{self, controller, events},
@@ -48,7 +48,7 @@ impl Lines {
     }
 
     /// Returns the lines for one message of a record watch.
-    pub fn records(&mut self, message: &WatchMessage, look: Look) -> Result<String, Failure> {
+    pub fn records(&mut self, message: &WatchMessage, look: DisplayOptions) -> Result<String, Failure> {
         let revision = message.revision;
         let rows = match &message.message {
             Some(Part::Snapshot(snapshot)) => {
@@ -65,7 +65,7 @@ impl Lines {
     }
 
     /// Returns the line for one audit record.
-    pub fn trail(&mut self, record: &AuditRecord, look: Look) -> String {
+    pub fn trail(&mut self, record: &AuditRecord, look: DisplayOptions) -> String {
         let cells = [
             record.revision.into(),
             at(record.proposed_at.as_ref(), look),
@@ -80,7 +80,7 @@ impl Lines {
     }
 
     /// Lays out rows together, so that they align with the header.
-    fn lines<const N: usize>(&mut self, rows: Vec<[Text; N]>, look: Look) -> String {
+    fn lines<const N: usize>(&mut self, rows: Vec<[Text; N]>, look: DisplayOptions) -> String {
         if rows.is_empty() {
             return String::new();
         }
@@ -89,7 +89,7 @@ impl Lines {
 }
 
 /// Returns the row for a record of the initial snapshot.
-fn snapshot_row(revision: u64, item: &Record, look: Look) -> Result<[Text; 7], Failure> {
+fn snapshot_row(revision: u64, item: &Record, look: DisplayOptions) -> Result<[Text; 7], Failure> {
     Ok([
         revision.into(),
         Text::new(""),
@@ -101,7 +101,7 @@ fn snapshot_row(revision: u64, item: &Record, look: Look) -> Result<[Text; 7], F
     ])
 }
 
-fn row(revision: u64, unit: &Unit, change: &Change, look: Look) -> Result<[Text; 7], Failure> {
+fn row(revision: u64, unit: &Unit, change: &Change, look: DisplayOptions) -> Result<[Text; 7], Failure> {
     let (before, after) = (side(change.before.as_ref()), side(change.after.as_ref()));
     let word = match change.r#type() {
         change::Type::Added => Text::from("added").styled(style::GREEN),
@@ -120,7 +120,7 @@ fn row(revision: u64, unit: &Unit, change: &Change, look: Look) -> Result<[Text;
     ])
 }
 
-fn at(time: Option<&prost_types::Timestamp>, look: Look) -> Text {
+fn at(time: Option<&prost_types::Timestamp>, look: DisplayOptions) -> Text {
     if look.wide {
         rfc3339(time).into()
     } else {
@@ -149,7 +149,7 @@ pub fn name_of(record: &Record) -> String {
 }
 
 /// Describes a change on one line. For an added or removed record it gives only the status.
-fn describe_change(before: Option<&Record>, after: Option<&Record>, look: Look) -> Result<String, Failure> {
+fn describe_change(before: Option<&Record>, after: Option<&Record>, look: DisplayOptions) -> Result<String, Failure> {
     match (before, after) {
         (Some(Record::Peer(before)), Some(Record::Peer(after))) => differences(before, after),
         (Some(Record::Operation(before)), Some(Record::Operation(after))) => Ok(progress(before, after)),
@@ -191,7 +191,7 @@ fn progress(before: &Operation, after: &Operation) -> String {
     parts.join(", ")
 }
 
-fn standing(record: &Record, look: Look) -> String {
+fn standing(record: &Record, look: DisplayOptions) -> String {
     let word = match record {
         Record::Peer(peer) => peer.status().as_str_name(),
         Record::Operation(operation) => operation.state().as_str_name(),
@@ -245,7 +245,7 @@ mod tests {
             })),
             ..WatchMessage::default()
         };
-        let look = Look {
+        let look = DisplayOptions {
             wide: false,
             colour: false,
             now: jiff::Timestamp::UNIX_EPOCH,

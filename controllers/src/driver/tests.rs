@@ -225,7 +225,7 @@ impl Fixture {
                 conditions: Conditions::default(),
                 command: step(&west.mesh),
             };
-            let answer = statemachine::apply(&mut west, &Entry::Command(request.stamp(stamp).into())).answer;
+            let answer = statemachine::apply(&mut west, &Entry::Command(request.stamp(stamp).into())).outcome;
             let recorded = answer.units().next().unwrap();
             BatchItem::Unit {
                 unit: recorded.bytes.to_vec(),

@@ -52,12 +52,12 @@ fn looked_back_ms(most_ms: u64, drift_ms: u64) -> u64 {
 ///
 /// A hand-over cuts nothing, and does not end the pause after an earlier cut. A compacted cut is too old to matter.
 #[derive(Debug, Default)]
-pub(super) struct Forked {
+pub(super) struct ForkTime {
     /// The last timeline that was looked up, and its beginning.
     known: Option<(TimelineId, Option<u64>)>,
 }
 
-impl Forked {
+impl ForkTime {
     /// # Errors
     /// History could not be read.
     pub fn at_ms(&mut self, view: &View) -> Result<Option<u64>, Error> {

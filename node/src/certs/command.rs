@@ -10,7 +10,7 @@ use super::Error;
 use super::authority::{self, Authority};
 use super::files::{self, Secrecy};
 use super::identity::Identity;
-use super::issue::{self, Issued};
+use super::issue::{self, IssuedCertificate};
 use super::statement;
 use super::token::{self, Claims};
 use crate::args::{input_file, output_path, secret_file};
@@ -115,7 +115,7 @@ pub struct ClientArgs {
 }
 
 impl ClientArgs {
-    fn issue(&self) -> Result<Issued, Error> {
+    fn issue(&self) -> Result<IssuedCertificate, Error> {
         let mesh = id("mesh", &self.mesh)?.to_owned();
         let identity = match (&self.peer, &self.service) {
             (Some(peer), _) => Identity::Peer {
@@ -154,7 +154,7 @@ pub struct WitnessArgs {
 }
 
 impl WitnessArgs {
-    fn issue(&self) -> Result<Issued, Error> {
+    fn issue(&self) -> Result<IssuedCertificate, Error> {
         let mesh = id("mesh", &self.mesh)?.to_owned();
         issue::issue(&self.ca.load()?, &Identity::Witness { mesh }, &self.hosts, self.days)
     }
@@ -284,7 +284,7 @@ pub fn run(command: &Command) -> Result<Vec<PathBuf>, Error> {
     match command {
         Command::Ca { mesh, output, days } => {
             let made = authority::create(id("mesh", mesh)?, *days)?;
-            output.write(&Issued {
+            output.write(&IssuedCertificate {
                 certificate: made.certificate,
                 key: made.key,
             })
@@ -354,7 +354,7 @@ impl CaFiles {
 }
 
 impl Output {
-    fn write(&self, issued: &Issued) -> Result<Vec<PathBuf>, Error> {
+    fn write(&self, issued: &IssuedCertificate) -> Result<Vec<PathBuf>, Error> {
         self.write_pair("crt", &issued.certificate, &issued.key)
     }
 

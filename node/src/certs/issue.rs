@@ -19,7 +19,7 @@ use super::{Error, files};
 
 /// A new certificate and its private key, PEM.
 #[derive(Debug)]
-pub struct Issued {
+pub struct IssuedCertificate {
     /// The certificate.
     pub certificate: String,
     /// The private key.
@@ -27,14 +27,14 @@ pub struct Issued {
 }
 
 /// Issues a certificate with a new key for `identity`. `hosts` are its host names or IP addresses, empty for a client.
-pub fn issue(ca: &Authority, identity: &Identity, hosts: &[String], days: u32) -> Result<Issued, Error> {
+pub fn issue(ca: &Authority, identity: &Identity, hosts: &[String], days: u32) -> Result<IssuedCertificate, Error> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(Error::crypto("making a key"))?;
     let mut names = vec![uri(&identity.to_string())?];
     for host in hosts {
         names.push(host_name(host)?);
     }
     let certificate = ca.sign(params(identity, names), &key, days)?;
-    Ok(Issued {
+    Ok(IssuedCertificate {
         certificate,
         key: key.serialize_pem(),
     })

@@ -23,13 +23,13 @@ const JOIN_WITHIN: Duration = Duration::from_secs(120);
 
 /// A join token that has passed the node's local checks.
 #[derive(Debug)]
-pub struct Joining {
+pub struct CheckedJoinToken {
     node: NodeId,
     authorities: Vec<String>,
     request: JoinRequest,
 }
 
-impl Joining {
+impl CheckedJoinToken {
     /// Reads a token and checks that it is meant for the node of `config`.
     ///
     /// # Errors
@@ -104,7 +104,7 @@ impl Joining {
 }
 
 /// Joins the cluster and prints the catch-up progress. Resolves only if joining fails.
-pub(crate) async fn until_failure(joining: Option<Joining>, handle: &Handle) -> Failure {
+pub(crate) async fn until_failure(joining: Option<CheckedJoinToken>, handle: &Handle) -> Failure {
     let Some(joining) = joining else {
         return std::future::pending().await;
     };
@@ -117,7 +117,7 @@ pub(crate) async fn until_failure(joining: Option<Joining>, handle: &Handle) -> 
     }
 }
 
-impl Joining {
+impl CheckedJoinToken {
     async fn ask(&self, handle: &Handle) -> Result<(), Failure> {
         let members = handle.status().members;
         if members.iter().any(|member| member.node == self.node) {
@@ -167,7 +167,7 @@ mod tests {
         }
     }
 
-    fn read(token: &str) -> Result<Joining, Failure> {
+    fn read(token: &str) -> Result<CheckedJoinToken, Failure> {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("token");
         std::fs::write(&file, token).unwrap();
@@ -175,7 +175,7 @@ mod tests {
         config.node.id = 4;
         config.raft.advertise = Some("127.0.0.1:7504".to_owned());
         config.api.advertise = Some("127.0.0.1:7404".to_owned());
-        Joining::read(&config, &file)
+        CheckedJoinToken::read(&config, &file)
     }
 
     #[test]

@@ -13,7 +13,7 @@ use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use proto::link::{BODY_BYTES_MAX, Envelope, PATH};
 use raft::env::{Clock, Dial, PeerIdentity, Purpose, Target, Transport};
-use replication::{Expect, LinkError};
+use replication::{ExpectedIdentity, LinkError};
 use statemachine::MeshId;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -118,16 +118,16 @@ impl Connector {
     }
 
     /// Checks that the far side has the expected identity.
-    pub(super) fn check_identity(&self, connection: &Connection, expect: &Expect) -> Result<(), LinkError> {
+    pub(super) fn check_identity(&self, connection: &Connection, expect: &ExpectedIdentity) -> Result<(), LinkError> {
         let (uri, own) = (&connection.identity.uri, self.mesh.as_str());
         let wanted = match (expect, Identity::parse(uri).filter(|found| found.mesh() == own)) {
-            (Expect::Cluster(id), Some(Identity::Node { cluster, .. })) if cluster == id.as_str() => return Ok(()),
-            (Expect::AnyCluster, Some(Identity::Node { .. })) | (Expect::Witness, Some(Identity::Witness { .. })) => {
+            (ExpectedIdentity::Cluster(id), Some(Identity::Node { cluster, .. })) if cluster == id.as_str() => return Ok(()),
+            (ExpectedIdentity::AnyCluster, Some(Identity::Node { .. })) | (ExpectedIdentity::Witness, Some(Identity::Witness { .. })) => {
                 return Ok(());
             }
-            (Expect::Cluster(id), _) => format!("a node of cluster {id}"),
-            (Expect::AnyCluster, _) => "a node".to_owned(),
-            (Expect::Witness, _) => "the witness".to_owned(),
+            (ExpectedIdentity::Cluster(id), _) => format!("a node of cluster {id}"),
+            (ExpectedIdentity::AnyCluster, _) => "a node".to_owned(),
+            (ExpectedIdentity::Witness, _) => "the witness".to_owned(),
         };
         Err(refused(
             &connection.address,

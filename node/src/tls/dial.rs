@@ -14,7 +14,7 @@ use tokio_rustls::TlsConnector;
 
 use raft::env::{BoxStream, ConnInfo, Dial, PeerIdentity, Purpose, Target, Transport};
 
-use super::standing::Side;
+use super::trust::Side;
 use super::{Certificates, expiry};
 use crate::certs::identity::Identity;
 use crate::config::check::host_and_port;

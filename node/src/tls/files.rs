@@ -22,7 +22,7 @@ use statemachine::cluster::MemberKey;
 
 use super::expiry::{self, Expiries, Expiry};
 use super::signer::NodeKey;
-use super::standing::{Side, Standings};
+use super::trust::{Side, TrustedConnections};
 use super::verify::NodeVerifier;
 use super::{Error, alpn, endpoint};
 use crate::certs::identity::{self, Identity};
@@ -37,7 +37,7 @@ pub struct Certificates {
     pub(super) own: Identity,
     current: ArcSwap<TlsConfigs>,
     /// The open connections whose remote side presented a certificate.
-    standings: Standings,
+    standings: TrustedConnections,
     expiries: Expiries,
 }
 
@@ -86,7 +86,7 @@ impl Certificates {
         Ok(Arc::new(Self {
             own,
             current: ArcSwap::from_pointee(loaded),
-            standings: Standings::default(),
+            standings: TrustedConnections::default(),
             expiries,
         }))
     }

@@ -17,7 +17,7 @@ use tokio_util::task::AbortOnDropHandle;
 use raft::env::{BoxStream, ConnInfo, Listen, Transport};
 
 use super::Certificates;
-use super::standing::Side;
+use super::trust::Side;
 use crate::config::sections;
 
 /// The purpose of a listener.

@@ -15,7 +15,7 @@ mod keys;
 pub mod listen;
 pub mod quic;
 mod signer;
-mod standing;
+mod trust;
 mod verify;
 
 pub use dial::TlsDial;

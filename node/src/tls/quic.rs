@@ -18,7 +18,7 @@ use raft::env::{ConnInfo, Transport as Label};
 
 use super::Certificates;
 use super::files::TlsConfigs;
-use super::standing::Side;
+use super::trust::Side;
 use crate::config::Config;
 
 /// Maximum number of established connections that wait for `accept`.

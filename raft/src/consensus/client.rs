@@ -162,14 +162,14 @@ fn unexpected(answer: &Message) -> RpcError {
 }
 
 /// An append that awaits its response.
-struct Sent {
+struct PendingAppend {
     last: Option<LogId>,
     answer: Result<PendingResponse, NetError>,
     deadline: Instant,
 }
 
 /// Sends requests as they arrive. The capacity of `sent` limits the number in flight.
-async fn feed<S>(conn: Arc<Conn>, requests: S, session: u64, timing: Arc<Timing>, sent: mpsc::Sender<Sent>)
+async fn feed<S>(conn: Arc<Conn>, requests: S, session: u64, timing: Arc<Timing>, sent: mpsc::Sender<PendingAppend>)
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin,
 {
@@ -186,7 +186,7 @@ where
 }
 
 /// Sends one append without waiting for the response.
-async fn send(conn: &Conn, request: AppendEntriesRequest<TypeConfig>, session: u64, deadline: Instant) -> Sent {
+async fn send(conn: &Conn, request: AppendEntriesRequest<TypeConfig>, session: u64, deadline: Instant) -> PendingAppend {
     let last = request.entries.last().map(RaftEntry::log_id).or(request.prev_log_id);
     let rows = request.entries.into_iter().map(|mut entry| entry.row()).collect();
     let message = Message::Append {
@@ -196,11 +196,11 @@ async fn send(conn: &Conn, request: AppendEntriesRequest<TypeConfig>, session: u
         commit: request.leader_commit.map(Into::into),
     };
     let answer = conn.send(message, rows, deadline).await;
-    Sent { last, answer, deadline }
+    PendingAppend { last, answer, deadline }
 }
 
 /// Waits for an append's response. The flag is true if the session can continue.
-async fn outcome(conn: &Conn, node: u64, sent: Sent) -> (Result<AppendResult, RpcError>, bool) {
+async fn outcome(conn: &Conn, node: u64, sent: PendingAppend) -> (Result<AppendResult, RpcError>, bool) {
     let answered = match sent.answer {
         Ok(answer) => answer.wait(sent.deadline).await,
         Err(error) => Err(error),

@@ -106,7 +106,7 @@ impl Config {
     }
 }
 
-impl From<&Config> for timing::Configured {
+impl From<&Config> for timing::ConfiguredTimeouts {
     fn from(config: &Config) -> Self {
         Self {
             heartbeat_interval: config.heartbeat_interval,

@@ -24,7 +24,7 @@ const FAILS_AFTER: Duration = Duration::from_secs(5);
 
 /// A leader's unbroken run of errors.
 #[derive(Debug)]
-struct Failing {
+struct FailureStreak {
     leader: u64,
     since: Instant,
     error: String,
@@ -32,7 +32,7 @@ struct Failing {
 
 /// Result of the checks.
 #[derive(Debug, Default)]
-pub(crate) struct LeaderCheck(Mutex<Option<Failing>>);
+pub(crate) struct LeaderCheck(Mutex<Option<FailureStreak>>);
 
 impl LeaderCheck {
     /// Returns the leader and its last error, if it has been failing for [`FAILS_AFTER`].
@@ -75,7 +75,7 @@ impl LeaderCheck {
             Ok(()) | Err((_, Error::Overloaded { .. })) => *failing = None,
             Err((leader, error)) => {
                 let before = failing.take().filter(|failing| failing.leader == leader);
-                *failing = Some(Failing {
+                *failing = Some(FailureStreak {
                     leader,
                     since: before.map_or_else(Instant::now, |failing| failing.since),
                     error: error.to_string(),

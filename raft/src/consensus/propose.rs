@@ -58,16 +58,16 @@ pub struct Committed {
     /// Its log index.
     pub log_index: u64,
     /// The result of applying it.
-    pub answer: ApplyOutcome,
+    pub outcome: ApplyOutcome,
 }
 
 impl Committed {
     /// Returns the recorded unit, which rejected commands also have. `None` for entries that get no revision.
     pub fn unit(&self) -> Option<&Arc<Recorded>> {
-        match &self.answer {
+        match &self.outcome {
             ApplyOutcome::Recorded(unit) => Some(unit),
             ApplyOutcome::Refused(_)
-            | ApplyOutcome::AlreadyHere
+            | ApplyOutcome::AlreadyApplied
             | ApplyOutcome::ReplicationRefused(_)
             | ApplyOutcome::Cluster(_)
             | ApplyOutcome::Batch(_)
@@ -98,7 +98,7 @@ pub(crate) struct Proposer {
     pub lead: Arc<Lead>,
     pub timing: Arc<Timing>,
     queue: group::Queue,
-    pub room: Semaphore,
+    pub permits: Semaphore,
     pub bytes: Semaphore,
     pub lease: Arc<MeshLease>,
     /// The mesh clock, with the Raft term it belongs to and a flag that is set if the cluster was passive or fenced.
@@ -120,7 +120,7 @@ impl Proposer {
             own: lead.own,
             publisher: lead.publisher.clone(),
             timing: lead.timing.clone(),
-            room: Semaphore::new(limits.in_flight),
+            permits: Semaphore::new(limits.in_flight),
             bytes: Semaphore::new(limits.in_flight_bytes),
             lease: Arc::new(MeshLease::new(&lead, clock.clone())),
             mesh_clock: Mutex::new(None),
@@ -138,7 +138,7 @@ impl Proposer {
     }
 
     fn in_flight(&self) -> usize {
-        self.limits.in_flight.saturating_sub(self.room.available_permits())
+        self.limits.in_flight.saturating_sub(self.permits.available_permits())
     }
 
     /// Returns the leader's current mesh time and wall time.
@@ -178,9 +178,9 @@ impl Proposer {
     }
 
     /// Proposes an unstamped entry, forwarding it if another node is the leader.
-    pub(crate) async fn carry(&self, pool: &Pool, entry: Entry, deadline: Instant) -> Result<ForwardedProposal, Error> {
+    pub(crate) async fn propose_or_forward(&self, pool: &Pool, entry: Entry, deadline: Instant) -> Result<ForwardedProposal, Error> {
         let (leader, endpoint) = match leader_of(&self.raft) {
-            Some((leader, _)) if leader == self.own.0 => return self.carried(entry, deadline).await,
+            Some((leader, _)) if leader == self.own.0 => return self.propose_entry(entry, deadline).await,
             Some((leader, Some(endpoint))) => (leader, endpoint),
             Some((_, None)) | None => return Err(Error::unavailable("no leader is known")),
         };
@@ -220,7 +220,7 @@ impl Proposer {
     }
 
     /// Stamps and proposes an entry, which another node may have forwarded.
-    pub(crate) async fn carried(&self, entry: Entry, deadline: Instant) -> Result<ForwardedProposal, Error> {
+    pub(crate) async fn propose_entry(&self, entry: Entry, deadline: Instant) -> Result<ForwardedProposal, Error> {
         let committed = match entry {
             Entry::Command(proposal) => {
                 let Proposal {
@@ -245,7 +245,7 @@ impl Proposer {
         };
         let revision = committed.unit().map(|unit| unit.unit.position.revision);
         // Only these two are passed on: they imply a topology, and so nodes that know the message.
-        let refused = match committed.answer {
+        let refused = match committed.outcome {
             ApplyOutcome::Refused(rejection @ (Rejection::NotActive { .. } | Rejection::HandingOver { .. })) => {
                 Some(rejection)
             }
@@ -270,7 +270,7 @@ impl Proposer {
             });
         }
         let size = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
-        let (Ok(_room), Ok(_bytes)) = (self.room.try_acquire(), self.bytes.try_acquire_many(size)) else {
+        let (Ok(_permit), Ok(_bytes)) = (self.permits.try_acquire(), self.bytes.try_acquire_many(size)) else {
             let queued = self.in_flight();
             return Err(Error::Overloaded { queued });
         };
@@ -303,9 +303,9 @@ impl Proposer {
         }
         match timeout_at(deadline, self.queue.write(Command(bytes))).await {
             Ok(Ok(written)) => match written.response.0 {
-                Some(answer) => Ok(Committed {
+                Some(outcome) => Ok(Committed {
                     log_index: written.log_id.index,
-                    answer,
+                    outcome,
                 }),
                 None => Err(Error::Unavailable {
                     reason: "the entry was applied without a result".into(),

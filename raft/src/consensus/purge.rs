@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::consensus::config::Config;
 use crate::consensus::raft::Raft;
-use crate::log::store::Synced;
+use crate::log::store::LogProgress;
 use crate::state::health::Health;
 use crate::state::rebuild::Receiver;
 use crate::state::shared::Shared;
@@ -27,7 +27,7 @@ const GONE_AFTER: Duration = Duration::from_secs(60);
 /// Purges this node's log.
 pub(crate) struct Purger {
     pub raft: Raft,
-    pub log: Synced,
+    pub log: LogProgress,
     pub state: Arc<Shared>,
     pub health: Arc<Health>,
     pub config: Config,

@@ -22,7 +22,7 @@ const STEP_DOWN_AFTER: u32 = 5;
 
 /// The configured time-outs.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Configured {
+pub(crate) struct ConfiguredTimeouts {
     pub heartbeat_interval: Duration,
     pub election_timeout_min: Duration,
     pub election_timeout_max: Duration,
@@ -31,13 +31,13 @@ pub(crate) struct Configured {
 
 /// The time-outs in force on one node.
 pub(crate) struct Timing {
-    pub configured: Configured,
+    pub configured: ConfiguredTimeouts,
     pub contacts: Arc<Contacts>,
     pub safeguards: Arc<Safeguards>,
 }
 
 impl Timing {
-    pub(crate) fn new(configured: Configured, safeguards: Arc<Safeguards>) -> Self {
+    pub(crate) fn new(configured: ConfiguredTimeouts, safeguards: Arc<Safeguards>) -> Self {
         Self {
             configured,
             contacts: Arc::default(),
@@ -77,7 +77,7 @@ impl Timing {
     /// Returns a follower's delay between [`Timing::silence`] and its campaign. It is random, so that the earlier
     /// candidate's request usually reaches the later one first.
     pub(crate) fn campaign_delay(&self) -> Duration {
-        let Configured {
+        let ConfiguredTimeouts {
             election_timeout_min: min,
             election_timeout_max: max,
             ..

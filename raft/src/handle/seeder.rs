@@ -1,7 +1,7 @@
 //! Turns the bytes of another cluster's backup into the log entries of a seeding.
 
 use statemachine::backup::{Damage, Decoder, Part};
-use statemachine::seed::{self, Outcome, Refused, Seed, Step, Switched};
+use statemachine::seed::{self, Outcome, Refused, Seed, Step, SeedSummary};
 use statemachine::{ApplyOutcome, Entry, Rejection};
 use tokio::time::Instant;
 
@@ -78,7 +78,7 @@ impl Seeder {
     ///
     /// # Errors
     /// See [`SeedError`].
-    pub async fn finish(mut self, deadline: Instant) -> Result<Switched, SeedError> {
+    pub async fn finish(mut self, deadline: Instant) -> Result<SeedSummary, SeedError> {
         std::mem::take(&mut self.decoder).finish()?;
         let wall_ms = self.handle.node.proposer.clock.wall_ms();
         match self.propose(Step::Finish { id: self.id, wall_ms }, deadline).await? {
@@ -93,7 +93,7 @@ impl Seeder {
         let level = self.level;
         let entry = Entry::Seed(Seed { level, step });
         let committed = self.handle.node.proposer.propose_foreign(&entry, deadline).await?;
-        match committed.answer {
+        match committed.outcome {
             ApplyOutcome::Seed(outcome) => Ok((committed.log_index, outcome?)),
             ApplyOutcome::Refused(Rejection::FeatureLevelTooLow { needed, current: known }) => {
                 Err(Refused::Level { needed, known }.into())

@@ -19,9 +19,9 @@ const MARK_DELAY: Duration = Duration::from_millis(10);
 
 /// Reports the durability and size of this node's log.
 #[derive(Clone)]
-pub(crate) struct Synced(Arc<Mutex<Tail>>);
+pub(crate) struct LogProgress(Arc<Mutex<Tail>>);
 
-impl Synced {
+impl LogProgress {
     /// Waits until the entry at `index` is durable, if it is in the log. Never returns if the log writer has failed,
     /// which stops the node.
     pub(crate) async fn wait(&self, index: u64) {
@@ -53,8 +53,8 @@ pub struct LogStore {
 }
 
 impl LogStore {
-    pub(crate) fn synced(&self) -> Synced {
-        Synced(self.reader.tail.clone())
+    pub(crate) fn synced(&self) -> LogProgress {
+        LogProgress(self.reader.tail.clone())
     }
 
     /// Writes the committed marks that no append has carried, until the task is aborted.

@@ -122,7 +122,7 @@ impl Group {
         (std::mem::take(&mut self.batch), durability)
     }
 
-    fn answer(self, result: Result<(), &EngineError>) {
+    fn notify_waiters(self, result: Result<(), &EngineError>) {
         let answer = || result.map_err(|e| io::Error::other(e.to_string()));
         for append in self.appends {
             append.io_completed(answer());
@@ -182,13 +182,13 @@ impl LogWriter {
                 self.counters.bytes.fetch_add(bytes, Ordering::Relaxed);
                 // An unsynced group holds no entries, so marking it complete evicts only durable entries.
                 self.tail.lock().completed(group.last);
-                group.answer(Ok(()));
+                group.notify_waiters(Ok(()));
                 Ok(())
             }
             Err(error) => {
                 // The batch may be partly on disk. No later write can be acknowledged, so the node stops.
                 self.fatal.engine(&error);
-                group.answer(Err(&error));
+                group.notify_waiters(Err(&error));
                 Err(())
             }
         }

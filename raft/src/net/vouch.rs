@@ -18,7 +18,7 @@ use crate::state::view::View;
 
 /// The challenge in a welcome: the length of the challenger's chain.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Question {
+pub(crate) struct Challenge {
     pub sequence: u64,
 }
 
@@ -39,7 +39,7 @@ pub(crate) fn chain_at(view: &View, sequence: u64) -> Option<Hash> {
 /// Builds the response to a welcome's challenge. Returns `None` if there is no challenge, or this node has no chain
 /// yet.
 pub(super) fn answer(lives: &Lives, from: NodeId, to: u64, question: &[Bytes]) -> Option<Message> {
-    let question: Question = codec::decode(Format::Wire, question.first()?).ok()?;
+    let question: Challenge = codec::decode(Format::Wire, question.first()?).ok()?;
     let view = lives.known.as_ref()?.view();
     // The latest entry that both have.
     let (_, own) = view.state().cluster.audit_head();

@@ -21,7 +21,7 @@ use crate::runtime::task::spawn;
 use crate::state::machine::StateMachine;
 
 /// The part of [`Boot`] that moves to a blocking thread to open the stores.
-pub(super) struct Opening {
+pub(super) struct StoreOpener {
     identity: Identity,
     config: Config,
     log: Arc<dyn Engine>,
@@ -30,7 +30,7 @@ pub(super) struct Opening {
     incarnation: Incarnation,
 }
 
-impl Opening {
+impl StoreOpener {
     pub(super) fn new(boot: &Boot) -> Self {
         Self {
             identity: boot.identity.clone(),

@@ -20,7 +20,7 @@ use crate::consensus::timing::Timing;
 use crate::engine::fatal::FatalLatch;
 use crate::env::Listen;
 use crate::error::{Fatal, FatalKind};
-use crate::log::store::Synced;
+use crate::log::store::LogProgress;
 use crate::net::life::Lives;
 use crate::net::link::Dialer;
 use crate::net::pins::Pins;
@@ -28,7 +28,7 @@ use crate::net::pool::Pool;
 use crate::net::refused_by::RefusedBy;
 use crate::node::Node;
 use crate::node::boot::Boot;
-use crate::node::open::{Opening, run_writer};
+use crate::node::open::{StoreOpener, run_writer};
 use crate::runtime::task::{AbortOnDrop, spawn};
 use crate::server::Server;
 use crate::state::health::Soundness;
@@ -42,7 +42,7 @@ impl Node {
     pub(crate) async fn start(boot: Boot) -> Result<Self, Fatal> {
         let (own, config) = (boot.identity.node, &boot.config);
         let fatal = FatalLatch::new();
-        let (opening, latch) = (Opening::new(&boot), fatal.clone());
+        let (opening, latch) = (StoreOpener::new(&boot), fatal.clone());
         let opened = config.threads.run(move || opening.open(latch)).await;
         let (log_store, writer, machine, recovery) = opened.map_err(internal)?.map_err(|e| e.to_fatal())?;
         let writer_done = run_writer(writer, config.threads);
@@ -115,7 +115,7 @@ impl Node {
         listen: Box<dyn Listen>,
         read_rounds: ReadRounds,
         status: watch::Sender<Status>,
-        log: Synced,
+        log: LogProgress,
     ) {
         let Self {
             raft, reads, timing, ..

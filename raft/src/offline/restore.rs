@@ -48,7 +48,7 @@ pub struct Restore {
 
 /// The result of a restore.
 #[derive(Debug)]
-pub struct Restored {
+pub struct RestoreSummary {
     /// The backup's position, at which the restored history ends.
     pub from: Position,
     /// The position of `RestoreMesh`; equal to `from` if the cluster is fenced.
@@ -105,7 +105,7 @@ impl Restore {
         header: &Header,
         members: &[(NodeId, Endpoint)],
         proposal: Proposal,
-    ) -> Result<Restored, RestoreError> {
+    ) -> Result<RestoreSummary, RestoreError> {
         let mut current = Current {
             generation: GENERATION,
             applied: Some(FIRST),
@@ -139,7 +139,7 @@ impl Restore {
         // The founding node has nothing to recover.
         batch.delete(Table::LogMeta, recovery::KEY);
         self.log.write(batch, Durability::Synced)?;
-        Ok(Restored {
+        Ok(RestoreSummary {
             from: header.position,
             to: state.mesh.position(),
             state,
@@ -157,13 +157,13 @@ fn apply_first(state: &mut State, proposal: Proposal) -> Result<Vec<rows::RowCha
             .collect());
     }
     let applied = statemachine::apply(state, &Entry::Command(Box::new(proposal)));
-    match applied.answer {
+    match applied.outcome {
         ApplyOutcome::Recorded(unit) => match &unit.unit.outcome {
             Outcome::Rejected(rejection) => Err(RestoreError::Rejected(rejection.clone())),
             Outcome::Applied { .. } | Outcome::Staged { .. } | Outcome::Replayed { .. } => Ok(applied.rows),
         },
         ApplyOutcome::Refused(rejection) => Err(RestoreError::Rejected(rejection)),
-        ApplyOutcome::AlreadyHere
+        ApplyOutcome::AlreadyApplied
         | ApplyOutcome::ReplicationRefused(_)
         | ApplyOutcome::Cluster(_)
         | ApplyOutcome::Batch(_)

@@ -84,7 +84,7 @@ impl OfflineNode {
                 EntryPayload::Normal(command) => {
                     let entry = codec::decode(Format::Entry, &command.0)
                         .map_err(|error| EngineError::undecodable("table log", &error))?;
-                    is_seeded |= matches!(statemachine::apply(&mut state, &entry).answer, ApplyOutcome::Seed(Ok(_)));
+                    is_seeded |= matches!(statemachine::apply(&mut state, &entry).outcome, ApplyOutcome::Seed(Ok(_)));
                 }
             }
             Ok(())

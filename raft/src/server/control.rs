@@ -103,7 +103,7 @@ impl Server {
             return Ok(Message::NotProposed { reason });
         }
         let patience = Duration::from_millis(patience_ms).min(self.limits.install_timeout);
-        match self.proposer.carried(entry, Instant::now() + patience).await {
+        match self.proposer.propose_entry(entry, Instant::now() + patience).await {
             Ok(ForwardedProposal {
                 refused: Some(rejection),
                 ..

@@ -103,7 +103,7 @@ async fn invited(
         raft: endpoint.raft.clone(),
     };
     let committed = proposer.propose_cluster(command, deadline).await;
-    match committed.map_err(|e| e.to_string())?.answer {
+    match committed.map_err(|e| e.to_string())?.outcome {
         ApplyOutcome::Cluster(Outcome::Applied | Outcome::Unchanged) => {}
         ApplyOutcome::Cluster(Outcome::NodeRemoved) => {
             let detail = format!("node {node} was removed for good");

@@ -6,7 +6,7 @@ use statemachine::{Hash, NodeId};
 
 use crate::net::identity::{Refusal, RefusalCode};
 use crate::net::message::Message;
-use crate::net::vouch::{Question, chain_at, proof};
+use crate::net::vouch::{Challenge, chain_at, proof};
 use crate::server::Server;
 
 /// Shared with the dialling side, so that one log filter covers both.
@@ -20,7 +20,7 @@ impl Server {
     /// Returns the challenge to include in the welcome, if the node is not a known member.
     pub(super) fn question(&self, node: NodeId) -> Option<Bytes> {
         let (_, sequence) = self.publisher.view().state().cluster.audit_head();
-        let question = codec::encode(Format::Wire, &Question { sequence });
+        let question = codec::encode(Format::Wire, &Challenge { sequence });
         (!self.takes_part(node)).then(|| question.into())
     }
 

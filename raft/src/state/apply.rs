@@ -141,7 +141,7 @@ impl Applier {
                 None => batch.delete(table, key),
             }
         }
-        applied.answer
+        applied.outcome
     }
 
     /// Writes the rows of the entries applied so far, together with the row that makes them current.

@@ -8,11 +8,11 @@ use statemachine::Revision;
 
 /// A generation of rows. Its rows are kept while a reference to it exists.
 #[derive(Debug)]
-pub(crate) struct Generation(pub u32, pub Pruned);
+pub(crate) struct Generation(pub u32, pub PruneProgress);
 
 impl Generation {
     pub(crate) fn new(number: u32) -> Self {
-        Self(number, Pruned::default())
+        Self(number, PruneProgress::default())
     }
 }
 
@@ -54,7 +54,7 @@ impl Generations {
 
 /// Pruning progress of one generation's history.
 #[derive(Debug, Default)]
-pub(crate) struct Pruned {
+pub(crate) struct PruneProgress {
     /// Rows below this revision may be gone from the disk.
     begun: AtomicU64,
     /// Rows below this revision are known to be gone.
@@ -62,7 +62,7 @@ pub(crate) struct Pruned {
     pub(super) busy: AtomicBool,
 }
 
-impl Pruned {
+impl PruneProgress {
     /// Returns the oldest revision whose rows are guaranteed to exist. Call it after a read: the result is complete if
     /// it starts at this revision or later.
     pub(crate) fn oldest(&self) -> Revision {

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use crate::engine::fatal::FatalLatch;
 use crate::engine::{Engine, EngineError};
 use crate::env::Clock;
-use crate::log::store::Synced;
+use crate::log::store::LogProgress;
 use crate::runtime::blocking::Threads;
 use crate::state::annex::{Annex, read_staging};
 use crate::state::apply::{Applier, Item};
@@ -102,7 +102,7 @@ impl StateMachine {
 
     /// Makes apply wait until each entry is durable in this log, even if other nodes have committed it. After a power
     /// loss, a state ahead of its log would be indistinguishable from a truncated log.
-    pub(crate) fn follow(&self, log: Synced) {
+    pub(crate) fn follow(&self, log: LogProgress) {
         self.shared.log.set(log).ok();
     }
 

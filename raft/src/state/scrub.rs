@@ -56,7 +56,7 @@ struct Pace {
 }
 
 impl Pace {
-    fn goes_on(&mut self, bytes: usize) -> bool {
+    fn should_continue(&mut self, bytes: usize) -> bool {
         self.done += u64::try_from(bytes).unwrap_or(u64::MAX);
         // One row may exceed the budget of many intervals.
         let pieces = self.done / self.bytes_per_piece;
@@ -95,9 +95,9 @@ impl Shared {
     /// Checks disk and memory once. Returns `None` if the pass was stopped, or a snapshot replaced the rows being read.
     fn scrub(&self, pace: &mut Pace) -> Result<Option<Revision>, Mismatch> {
         let on_disk = match self.verify_blocks(pace).and_then(|()| self.scrub_rows(pace)) {
-            Ok(Counted::All(revision)) => revision,
-            Ok(Counted::Stopped) => return Ok(None),
-            Err(ScrubError::Counted(mismatch)) => return Err(mismatch),
+            Ok(RecountOutcome::All(revision)) => revision,
+            Ok(RecountOutcome::Stopped) => return Ok(None),
+            Err(ScrubError::RecountOutcome(mismatch)) => return Err(mismatch),
             // The scrub reports only corruption. An unreadable disk makes apply fail anyway.
             Err(ScrubError::Read(error @ EngineError::Corrupt { .. })) => return Err(Mismatch(error.to_string())),
             Err(ScrubError::Read(error)) => {
@@ -106,14 +106,14 @@ impl Shared {
             }
         };
         let view = self.publisher.view();
-        view.state().mesh.recount(&mut |bytes| pace.goes_on(bytes))?;
+        view.state().mesh.recount(&mut |bytes| pace.should_continue(bytes))?;
         Ok(Some(on_disk))
     }
 
     /// Verifies the blocks on disk, bypassing all caches.
     fn verify_blocks(&self, pace: &mut Pace) -> Result<(), ScrubError> {
         let verified = self.engine.verify(&mut |bytes| {
-            if pace.goes_on(bytes) {
+            if pace.should_continue(bytes) {
                 ControlFlow::Continue(())
             } else {
                 ControlFlow::Break(())
@@ -123,7 +123,7 @@ impl Shared {
     }
 
     /// Verifies the rows, as readers see them, against the head.
-    fn scrub_rows(&self, pace: &mut Pace) -> Result<Counted, ScrubError> {
+    fn scrub_rows(&self, pace: &mut Pace) -> Result<RecountOutcome, ScrubError> {
         // Held so that installing a snapshot does not remove the rows.
         let generation = self.applier.lock().generation.clone();
         let mut ranges = vec![KeyRange {
@@ -140,7 +140,7 @@ impl Shared {
             let Visit::Row(table, (key, sealed)) = visit else {
                 return ControlFlow::Continue(());
             };
-            if !pace.goes_on(key.len() + sealed.len()) {
+            if !pace.should_continue(key.len() + sealed.len()) {
                 stopped = true;
                 return ControlFlow::Break(());
             }
@@ -150,7 +150,7 @@ impl Shared {
                     .map(|row| current = Some(row)),
                 Some(name) => value(table, &key, &sealed)
                     .map_err(ScrubError::Read)
-                    .and_then(|bytes| tally.row(name, &bare_key(&key), &bytes).map_err(ScrubError::Counted)),
+                    .and_then(|bytes| tally.row(name, &bare_key(&key), &bytes).map_err(ScrubError::RecountOutcome)),
             };
             match counted {
                 Ok(()) => ControlFlow::Continue(()),
@@ -166,23 +166,23 @@ impl Shared {
             .as_ref()
             .is_none_or(|current| current.generation != generation.0);
         if stopped || (replaced && outcome.is_ok()) {
-            return Ok(Counted::Stopped);
+            return Ok(RecountOutcome::Stopped);
         }
         outcome?;
         let head = current.map(|current| current.head).unwrap_or_default();
         let finished = tally.finish(&head, &self.publisher.view().state().cluster);
-        finished.map(Counted::All).map_err(ScrubError::Counted)
+        finished.map(RecountOutcome::All).map_err(ScrubError::RecountOutcome)
     }
 }
 
-enum Counted {
+enum RecountOutcome {
     All(Revision),
     Stopped,
 }
 
 enum ScrubError {
     Read(EngineError),
-    Counted(Mismatch),
+    RecountOutcome(Mismatch),
 }
 
 fn state_table(table: Table) -> Option<StateTable> {

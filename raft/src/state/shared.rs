@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 
 use crate::engine::fatal::FatalLatch;
 use crate::engine::{Engine, EngineError};
-use crate::log::store::Synced;
+use crate::log::store::LogProgress;
 use crate::runtime::blocking::Threads;
 use crate::state::Limits;
 use crate::state::apply::{Applier, remove_generation};
@@ -25,7 +25,7 @@ pub(crate) struct Shared {
     pub limits: Limits,
     pub publisher: Publisher,
     /// The log of the same node, once it is open.
-    pub(super) log: OnceLock<Synced>,
+    pub(super) log: OnceLock<LogProgress>,
     /// Locked while entries are applied and written. Never lock it on a latency-sensitive path.
     pub applier: Mutex<Applier>,
     /// The last entry whose effects are flushed.

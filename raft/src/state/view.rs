@@ -60,7 +60,7 @@ impl View {
     }
 
     /// Fails if `first` is compacted. Call it after a read, because rows are pruned concurrently.
-    fn whole_from(&self, first: Revision) -> Result<(), Error> {
+    fn check_not_compacted(&self, first: Revision) -> Result<(), Error> {
         let oldest = self.oldest();
         if first < oldest {
             return Err(Error::Compacted { oldest });
@@ -92,7 +92,7 @@ impl View {
             return Ok(Vec::new());
         }
         let units = self.inner.history.units(first, last, limit).map_err(failed)?;
-        self.whole_from(first)?;
+        self.check_not_compacted(first)?;
         Ok(units)
     }
 
@@ -135,7 +135,7 @@ impl View {
             let checked = if revision == next {
                 Ok(())
             } else {
-                self.whole_from(next)
+                self.check_not_compacted(next)
             };
             next = revision.next();
             checked.and_then(|()| visit(unit)).map_err(|e| {
@@ -147,7 +147,7 @@ impl View {
             Some(error) => Err(error),
             None => {
                 outcome.map_err(failed)?;
-                if next <= last { self.whole_from(next) } else { Ok(()) }
+                if next <= last { self.check_not_compacted(next) } else { Ok(()) }
             }
         }
     }
@@ -160,12 +160,12 @@ impl View {
     pub fn record_at(&self, kind: Kind, id: &str, revision: Revision) -> Result<Option<Record>, Error> {
         let head = self.position().revision;
         let revision = revision.min(head);
-        self.whole_from(revision)?;
+        self.check_not_compacted(revision)?;
         let (mesh, history) = (&self.state().mesh, &self.inner.history);
         let found = history
             .record_at((kind, id), revision, mesh.floor(), (head, mesh.record(kind, id)))
             .map_err(failed)?;
-        self.whole_from(revision)?;
+        self.check_not_compacted(revision)?;
         Ok(found)
     }
 
@@ -203,7 +203,7 @@ impl View {
             .history
             .changes_of(kind, id, first, last, limit)
             .map_err(failed)?;
-        self.whole_from(first)?;
+        self.check_not_compacted(first)?;
         Ok(units)
     }
 
@@ -219,7 +219,7 @@ impl View {
             let middle = Revision(low.0 + (end.0 - low.0) / 2);
             let unit = self.inner.history.unit(middle).map_err(failed)?;
             let Some(unit) = unit else {
-                self.whole_from(middle)?;
+                self.check_not_compacted(middle)?;
                 return Err(Error::History(format!("revision {middle} is missing")));
             };
             if unit.unit.stamp.mesh_time_ms < mesh_time_ms {

@@ -53,8 +53,8 @@ async fn follower_redirects_clients_and_forwards_controller_proposals() {
         mesh: MeshId::new("m1").unwrap(),
         node: follower.node(),
     };
-    let carried = follower.propose_anywhere(request(note.into()), soon()).await.unwrap();
-    let unit = follower.view().unit(carried.revision.unwrap()).unwrap().unwrap();
+    let forwarded = follower.propose_anywhere(request(note.into()), soon()).await.unwrap();
+    let unit = follower.view().unit(forwarded.revision.unwrap()).unwrap().unwrap();
     assert_eq!(unit.unit.target, "mesh/m1");
     assert!(unit.unit.stamp.mesh_time_ms > 0);
     let facts = NodeFacts {

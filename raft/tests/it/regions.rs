@@ -15,7 +15,7 @@ use meshkit_raft::testing::{self, Disks, Network};
 use meshkit_raft::{Config, Consistency, Handle, Identity, SeedError, Threads};
 use statemachine::backup::{Decoder, Encoder, Header, Part, Row};
 use statemachine::record::{ClusterSpec, Fencing};
-use statemachine::seed::Switched;
+use statemachine::seed::SeedSummary;
 use statemachine::{
     ApplyOutcome, ApplyCluster, Batch, BatchItem, ClusterId, Command, EnrollCluster, FEATURE_LEVEL, NodeId, Outcome, Seize,
     Stamp, TimelineId, cluster, next_epoch,
@@ -201,7 +201,7 @@ async fn write(leader: &Handle, peers: Range<usize>) {
         .propose_batch(registrations(peers.clone()), soon())
         .await
         .unwrap();
-    assert_eq!(committed.answer.units().count(), peers.len(), "{committed:?}");
+    assert_eq!(committed.outcome.units().count(), peers.len(), "{committed:?}");
 }
 
 /// Proposes the units that `to` lacks.
@@ -219,7 +219,7 @@ async fn stream(from: &Handle, to: &Handle) -> ApplyOutcome {
         level: FEATURE_LEVEL,
         entries: entries.collect(),
     };
-    to.propose_batch(batch, soon()).await.unwrap().answer
+    to.propose_batch(batch, soon()).await.unwrap().outcome
 }
 
 /// Promotes a cluster under manual fencing.
@@ -302,12 +302,12 @@ impl Image {
         parts
     }
 
-    async fn seed(&self, leader: &Handle) -> Result<Switched, SeedError> {
+    async fn seed(&self, leader: &Handle) -> Result<SeedSummary, SeedError> {
         seed_bytes(leader, &self.parts().concat()).await
     }
 }
 
-async fn seed_bytes(leader: &Handle, bytes: &[u8]) -> Result<Switched, SeedError> {
+async fn seed_bytes(leader: &Handle, bytes: &[u8]) -> Result<SeedSummary, SeedError> {
     let mut seeder = leader.seeder();
     for piece in bytes.chunks(777) {
         seeder.push(piece, soon()).await?;

@@ -276,7 +276,7 @@ impl Failover {
             assessment.check_or("the voters agree", false, refusal);
             return Ok(());
         }
-        if let Some(refusal) = rejection(&self.ctx.raft.propose(seize, deadline).await?.answer) {
+        if let Some(refusal) = rejection(&self.ctx.raft.propose(seize, deadline).await?.outcome) {
             assessment.check_or(APPLY_ACCEPTS, false, refusal);
             return Ok(());
         }

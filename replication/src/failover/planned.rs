@@ -88,7 +88,7 @@ impl Failover {
             Ok(Command::HandOver(_)) if !self.ctx.raft.has_safeguard(Safeguard::LoggedHandOver) => {
                 "the hand-over was not logged".to_owned()
             }
-            Ok(command) => match rejection(&self.ctx.propose(ACTOR, command, step_deadline()).await?.answer) {
+            Ok(command) => match rejection(&self.ctx.propose(ACTOR, command, step_deadline()).await?.outcome) {
                 Some(rejection) if !rejection.is_retryable() => rejection.detail(),
                 Some(_) | None => return Ok(()),
             },

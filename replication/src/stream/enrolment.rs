@@ -73,7 +73,7 @@ impl Stream {
             command,
         };
         match outcome(statemachine::dry_run(view.state(), &proposal))? {
-            Ok(()) => outcome(self.ctx.propose(ACTOR, proposal.command, deadline).await?.answer),
+            Ok(()) => outcome(self.ctx.propose(ACTOR, proposal.command, deadline).await?.outcome),
             rejected => Ok(rejected),
         }
     }

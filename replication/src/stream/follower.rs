@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use super::flow::{self, Credit};
 use super::{Interruption, Stream, count, step_deadline};
-use crate::ports::{Expect, Lane};
+use crate::ports::{ExpectedIdentity, Lane};
 use crate::remote::CallError;
 use crate::wire;
 use crate::wire::stream::{Fetch, Item, Request, Response, SeedCause, Tip};
@@ -75,7 +75,7 @@ impl Stream {
     pub(super) async fn check_follow(&self) {
         loop {
             let response = self
-                .request(&Expect::AnyCluster, Request::Summary, step_deadline())
+                .request(&ExpectedIdentity::AnyCluster, Request::Summary, step_deadline())
                 .await;
             if let Err(Failure::Call(CallError::Refused(refusal))) = response {
                 self.note_refusal(self.ctx.own(), &refusal);
@@ -84,7 +84,7 @@ impl Stream {
         }
     }
 
-    fn choose_source(&self, session: &mut Session) -> Expect {
+    fn choose_source(&self, session: &mut Session) -> ExpectedIdentity {
         let view = self.ctx.raft.view();
         let recorded = view.state().mesh.active_cluster().cloned();
         let known = session.referral.take().or(recorded).filter(|id| id != self.ctx.own());
@@ -93,19 +93,19 @@ impl Stream {
         self.best_source()
             .map(|(id, _)| id)
             .or(known)
-            .map_or(Expect::AnyCluster, Expect::Cluster)
+            .map_or(ExpectedIdentity::AnyCluster, ExpectedIdentity::Cluster)
     }
 
     /// Resolves when a cluster other than `source` reports that it is active.
-    async fn superseded(&self, source: &Expect) {
+    async fn superseded(&self, source: &ExpectedIdentity) {
         let mut observed = self.observed.subscribe();
-        let is_other = |(id, role)| role == Role::Active && Expect::Cluster(id) != *source;
+        let is_other = |(id, role)| role == Role::Active && ExpectedIdentity::Cluster(id) != *source;
         // An empty cluster hears from the active one during its first seeding, which must go on.
         let has_state = self.ctx.raft.view().state().role() != Role::Empty;
         while observed.changed().await.is_ok() && !(has_state && self.best_source().is_some_and(is_other)) {}
     }
 
-    async fn round(&self, source: &Expect, session: &mut Session) {
+    async fn round(&self, source: &ExpectedIdentity, session: &mut Session) {
         let requested = self.upstream.lock().reseed;
         let fetched = match requested {
             Some(cause) => Ok(Some(cause)),
@@ -151,7 +151,7 @@ impl Stream {
     /// Seeds this cluster. The backoff keeps a lasting defect from copying the state in a tight loop.
     async fn seed_with_backoff(
         &self,
-        source: &Expect,
+        source: &ExpectedIdentity,
         cause: SeedCause,
         session: &mut Session,
     ) -> Result<(), Interruption> {
@@ -172,7 +172,7 @@ impl Stream {
     }
 
     /// Fetches and applies one response. Returns a cause if the source demands a seeding.
-    async fn stream_once(&self, source: &Expect, session: &mut Session) -> Result<Option<SeedCause>, Failure> {
+    async fn stream_once(&self, source: &ExpectedIdentity, session: &mut Session) -> Result<Option<SeedCause>, Failure> {
         let fetch = Fetch {
             wait: true,
             any_node: session.failures > 0,
@@ -200,7 +200,7 @@ impl Stream {
 
     /// Fetches from a cluster until this one has everything that the other had at the first response.
     pub async fn catch_up(&self, from: &ClusterId, deadline: Instant) -> Result<(), String> {
-        let (source, mut credit, mut goal) = (Expect::Cluster(from.clone()), Credit::default(), None);
+        let (source, mut credit, mut goal) = (ExpectedIdentity::Cluster(from.clone()), Credit::default(), None);
         while goal.is_none_or(|goal| self.ctx.raft.view().position().revision < goal) {
             let response = self
                 .pull(&source, self.fetch(credit), &mut credit, Some(deadline))
@@ -238,7 +238,7 @@ impl Stream {
     /// Sends a request on the bulk lane. Returns the responding cluster and its response.
     pub(super) async fn request(
         &self,
-        source: &Expect,
+        source: &ExpectedIdentity,
         request: Request,
         deadline: Instant,
     ) -> Result<(ClusterId, Response), Failure> {
@@ -255,7 +255,7 @@ impl Stream {
     /// Sends a fetch, and applies the units in its response.
     async fn pull(
         &self,
-        source: &Expect,
+        source: &ExpectedIdentity,
         fetch: Fetch,
         credit: &mut Credit,
         deadline: Option<Instant>,
@@ -321,7 +321,7 @@ impl Stream {
                     .raft
                     .propose_batch(Batch { level, entries }, deadline)
                     .await?
-                    .answer,
+                    .outcome,
             )?;
         }
         Ok(())
@@ -345,7 +345,7 @@ impl Stream {
 
 fn check(answer: &ApplyOutcome) -> Result<(), Failure> {
     match answer {
-        ApplyOutcome::Recorded(_) | ApplyOutcome::AlreadyHere => Ok(()),
+        ApplyOutcome::Recorded(_) | ApplyOutcome::AlreadyApplied => Ok(()),
         ApplyOutcome::Batch(answers) => answers.iter().try_for_each(check),
         ApplyOutcome::ReplicationRefused(refused) => Err(Failure::Fault(refused.to_string())),
         ApplyOutcome::Refused(rejection) => Err(Failure::Other(rejection.detail())),

@@ -11,7 +11,7 @@ use super::flow::{self, Credit};
 use super::follower::Failure;
 use super::lag::Moment;
 use super::{Interruption, POLL, Stream, count, step_deadline};
-use crate::ports::Expect;
+use crate::ports::ExpectedIdentity;
 use crate::wire::stream::{Request, Response, SeedCause, SeedRead};
 
 /// Silence after which the source gives a seed up.
@@ -129,7 +129,7 @@ impl Stream {
     }
 
     /// Replaces this cluster's mesh state with a copy of the source's.
-    pub(super) async fn receive_seed(&self, source: &Expect, cause: SeedCause) -> Result<(), Failure> {
+    pub(super) async fn receive_seed(&self, source: &ExpectedIdentity, cause: SeedCause) -> Result<(), Failure> {
         let (mut seeder, session) = (self.ctx.raft.seeder(), self.serial());
         let (mut offset, mut credit, mut retries) = (0, Credit::default(), 0);
         loop {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use meshkit_replication::fencing::{Host, PeerReach, Signature, Validity};
 use meshkit_replication::witness::{Store, Witness};
-use meshkit_replication::{Config, Expect, Handle, Link, LinkError, Remote, Running};
+use meshkit_replication::{Config, ExpectedIdentity, Handle, Link, LinkError, Remote, Running};
 use parking_lot::Mutex;
 use proto::v1::replication_status::Cluster as Row;
 use raft::testing::{self, Disks, Network};
@@ -150,7 +150,7 @@ impl Link for Port {
             let Some((far, handle)) = listener else {
                 return std::future::pending().await;
             };
-            assert!([Expect::AnyCluster, Expect::Cluster(far.clone())].contains(&to.expect));
+            assert!([ExpectedIdentity::AnyCluster, ExpectedIdentity::Cluster(far.clone())].contains(&to.expect));
             let serve = async {
                 self.drop_if_too_large(&payload).await;
                 handle.exchange(&self.own, payload, deadline).await

@@ -46,7 +46,7 @@ fn items(state: &mut State, entries: &[BatchItem], level: u32, rows: &mut Vec<Ro
 pub(super) fn apply_unit(state: &mut State, bytes: &[u8], chain: Hash, level: u32, rows: &mut Vec<RowChange>) -> ApplyOutcome {
     match check_unit(state, bytes, chain, level) {
         Ok(Some(unit)) => ApplyOutcome::Recorded(Arc::new(state.mesh.commit(unit, bytes.to_vec(), rows))),
-        Ok(None) => ApplyOutcome::AlreadyHere,
+        Ok(None) => ApplyOutcome::AlreadyApplied,
         Err(refused) => ApplyOutcome::ReplicationRefused(refused),
     }
 }

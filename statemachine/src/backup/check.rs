@@ -80,7 +80,7 @@ pub struct Contents {
 
 /// A verified backup.
 #[derive(Debug)]
-pub struct Checked {
+pub struct VerifiedBackup {
     /// Its summary.
     pub contents: Contents,
     /// The state loaded from it.
@@ -133,7 +133,7 @@ impl Check {
     ///
     /// # Errors
     /// The rows are inconsistent, or do not match the header.
-    pub fn finish(self, end: End) -> Result<Checked, VerifyError> {
+    pub fn finish(self, end: End) -> Result<VerifiedBackup, VerifyError> {
         let header = self.header.ok_or(VerifyError::Header("absence"))?;
         let state = self.loader.finish(Some(&header.head))?;
         let mesh = &state.mesh;
@@ -173,7 +173,7 @@ impl Check {
             header,
             end,
         };
-        Ok(Checked { contents, state })
+        Ok(VerifiedBackup { contents, state })
     }
 
     fn row(&mut self, row: &Row) -> Result<(), VerifyError> {

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    drain_peer::{make_room, started},
+    drain_peer::{prune_operations, start_drain},
     operation,
 };
 use crate::{
@@ -53,7 +53,7 @@ impl Handler for AdvanceDrainPeers {
         let mut after = selection.clone();
         after.round = after.round.saturating_add(1);
         after.peers = round.peers;
-        let mut effects = make_room(view, round.begin.len());
+        let mut effects = prune_operations(view, round.begin.len());
         for (n, at) in round.begin.into_iter().enumerate() {
             let Some(selected) = after.peers.get_mut(at) else {
                 continue;
@@ -68,7 +68,7 @@ impl Handler for AdvanceDrainPeers {
                 ..Terms::default()
             };
             // Attribute the drain to the parent operation's requester, not to the controller.
-            effects = effects.and(attribute_to_parent(before, started(view, peer, id.clone(), terms)));
+            effects = effects.and(attribute_to_parent(before, start_drain(view, peer, id.clone(), terms)));
             (selected.state, selected.operation) = (SelectedState::Draining, Some(id));
         }
         let mut operation = before.clone();

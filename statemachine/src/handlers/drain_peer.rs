@@ -154,7 +154,7 @@ fn begin(view: &View<'_>, before: &Peer, terms: Terms) -> Result<Effects, Reject
         super::show_held(view, [&before.id]);
     }
     let id = OperationId::at(view.position);
-    Ok(make_room(view, 1).and(started(view, before, id, terms)))
+    Ok(prune_operations(view, 1).and(start_drain(view, before, id, terms)))
 }
 
 /// Rejects the drain if a cluster would be left with too few active peers.
@@ -176,7 +176,7 @@ pub(super) fn check_active_left(view: &View<'_>, going: &BTreeSet<&PeerId>, need
 }
 
 /// Returns the first step of a drain: the peer stops accepting new work, and the operation is created.
-pub(super) fn started(view: &View<'_>, before: &Peer, id: OperationId, mut terms: Terms) -> Effects {
+pub(super) fn start_drain(view: &View<'_>, before: &Peer, id: OperationId, mut terms: Terms) -> Effects {
     let plan = drain::plan(view.mesh, before);
     let mut detail = String::new();
     if view.mesh.feature_level() >= 2 {
@@ -214,7 +214,7 @@ pub(super) fn started(view: &View<'_>, before: &Peer, id: OperationId, mut terms
 
 /// Deletes ended operations if the retention limit is reached. It deletes two for each new one, so the count converges
 /// to a lowered limit.
-pub(super) fn make_room(view: &View<'_>, coming: usize) -> Effects {
+pub(super) fn prune_operations(view: &View<'_>, coming: usize) -> Effects {
     let limit = view.mesh.settings().operations_max;
     let after = view.mesh.operation_count().saturating_add(coming as u64);
     if after <= limit {

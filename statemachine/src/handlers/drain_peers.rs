@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     check_operations_limit,
-    drain_peer::{check_active_left, check_deadline, make_room, terms},
+    drain_peer::{check_active_left, check_deadline, prune_operations, terms},
 };
 use crate::{
     Effects, Event, Handler, MeshState, OperationId, PeerId, Record, Rejection, Rule, View, check,
@@ -131,7 +131,7 @@ impl Handler for DrainPeers {
             super::show_held(view, going);
         }
         let operation = self.operation(view, choice.peers);
-        Ok(make_room(view, 1)
+        Ok(prune_operations(view, 1)
             .event(Event::OperationStarted(operation.id.clone()))
             .put(Record::Operation(operation.into())))
     }

@@ -14,8 +14,8 @@ use crate::{
     Effects, Event, Handler, OperationId, PeerId, Record, Rejection, Revision, Rule, View, check,
     plan::{
         holders::Holders,
-        room::Running,
-        shards::{PlacementStatus, is_first_placement, is_heard, placement_status},
+        room::RunningMoves,
+        shards::{PlacementStatus, is_first_placement, has_sent_heartbeat, placement_status},
     },
     record::{
         Cause, FencingToken, HandOff, Health, Kind, Move, MoveStep, Peer, PeerStatus, Shard, ShardId, ShardStatus,
@@ -118,7 +118,7 @@ impl Handler for MoveShard {
                 peer: self.to.clone(),
             }
         })?;
-        let why = cannot_hold(view, before, target);
+        let why = why_ineligible(view, before, target);
         let measured = why.unwrap_or("takes shards");
         view.check(
             check::TARGET_TAKES_SHARDS,
@@ -131,7 +131,7 @@ impl Handler for MoveShard {
             },
         )?;
         note_silent_target(view, before, target);
-        for held in Running::now(view.mesh).held_against(view.mesh, before, &self.to) {
+        for held in RunningMoves::now(view.mesh).held_against(view.mesh, before, &self.to) {
             room(view, held.rule, &held.what, held.now, held.limit)?;
         }
         Ok(with_progress(view, begin(view, before, &self.to, Cause::Asked, None)))
@@ -164,7 +164,7 @@ impl Handler for BeginMoves {
             return Err(Rejection::invalid("moves", why));
         }
         let mut effects = Effects::default();
-        let mut running = Running::now(view.mesh);
+        let mut running = RunningMoves::now(view.mesh);
         let mut seen = BTreeSet::new();
         for (id, epoch, to, cause) in &self.moves {
             let before = view
@@ -175,7 +175,7 @@ impl Handler for BeginMoves {
                 continue;
             };
             let movable = before.status == ShardStatus::Active && before.owner.as_ref() != Some(to);
-            if movable && cannot_hold(view, before, target).is_none() && running.admits(view.mesh, before, to) {
+            if movable && why_ineligible(view, before, target).is_none() && running.admits(view.mesh, before, to) {
                 if !is_first_placement(view.mesh, before, to) {
                     running.add(before, to);
                 }
@@ -263,7 +263,7 @@ impl EndMoveStep {
             }
             (StepEnd::Acknowledged, MoveStep::Preparing, _)
             | (StepEnd::Acknowledged | StepEnd::LeaseOver, MoveStep::Stopping, _) => {
-                Some(with_progress(view, switched(before, moving)))
+                Some(with_progress(view, switch_owner(before, moving)))
             }
             (StepEnd::LeaseOver, MoveStep::Preparing, _) => None,
             (StepEnd::Cancelled | StepEnd::TimedOut, MoveStep::Preparing | MoveStep::Stopping, _) => {
@@ -316,7 +316,7 @@ fn check_sender(
 }
 
 /// Returns the effects that give the shard to its new owner.
-fn switched(before: &Shard, moving: &Move) -> Effects {
+fn switch_owner(before: &Shard, moving: &Move) -> Effects {
     let after = before.handed_to(moving.to.clone());
     Effects::default()
         .event(Event::ShardMoved {
@@ -356,7 +356,7 @@ pub(super) fn begin(
         actor: view.origin.actor.clone(),
     };
     let Some(_) = step else {
-        return switched(before, &moving);
+        return switch_owner(before, &moving);
     };
     let after = Shard {
         status: ShardStatus::Moving,
@@ -395,7 +395,7 @@ fn waits_for_source(view: &View<'_>, shard: &Shard, hand_off: HandOff) -> bool {
 /// Adds a note to a move's preview if the target has never sent a heartbeat but other peers of the namespace have.
 /// Never rejects: an operator may choose such a target.
 fn note_silent_target(view: &View<'_>, shard: &Shard, target: &Peer) {
-    if view.checks.is_none() || is_heard(target) {
+    if view.checks.is_none() || has_sent_heartbeat(target) {
         return;
     }
     let holders = Holders::of(view.mesh, &shard.id.namespace);
@@ -403,7 +403,7 @@ fn note_silent_target(view: &View<'_>, shard: &Shard, target: &Peer) {
     let heard = view
         .mesh
         .peers_after(None)
-        .filter(|peer| is_heard(peer) && selected(peer))
+        .filter(|peer| has_sent_heartbeat(peer) && selected(peer))
         .count();
     if heard == 0 {
         return;
@@ -416,7 +416,7 @@ fn note_silent_target(view: &View<'_>, shard: &Shard, target: &Peer) {
 }
 
 /// Returns the reason why a peer cannot take the shard, or `None` if it can.
-fn cannot_hold(view: &View<'_>, shard: &Shard, target: &Peer) -> Option<&'static str> {
+fn why_ineligible(view: &View<'_>, shard: &Shard, target: &Peer) -> Option<&'static str> {
     if placement_status(target) != PlacementStatus::Takes {
         return Some(match target.status {
             PeerStatus::Active if target.is_starting() => "not alive yet",

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{check_operations_limit, drain_peer::make_room, namespace, room};
+use super::{check_operations_limit, drain_peer::prune_operations, namespace, room};
 use crate::{
     Effects, Event, Handler, NamespaceId, OperationId, Record, Rejection, Rule, ServiceId, View, check,
     rebalance::policy::check_namespace,
@@ -259,7 +259,7 @@ pub(super) fn begin(
         meta: Meta::default(),
         terms: Terms::default(),
     };
-    let effects = make_room(view, 1)
+    let effects = prune_operations(view, 1)
         .put(Record::Operation(operation.into()))
         .event(Event::OperationStarted(id.clone()));
     Ok((effects, id))

@@ -107,7 +107,7 @@ fn is_anything_held(mesh: &MeshState) -> bool {
 
 /// A peer's role for a shard.
 #[derive(Debug, Clone, Copy)]
-enum Seat {
+enum ShardRole {
     Owned,
     Copy,
     Incoming,
@@ -115,26 +115,26 @@ enum Seat {
 
 /// A peer's number of shards in each role.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-struct Seats {
+struct RoleCounts {
     owned: u64,
     copies: u64,
     incoming: u64,
 }
 
-impl Seats {
+impl RoleCounts {
     /// Returns the peers involved in a shard, with their roles.
-    fn of(shard: &Shard) -> impl Iterator<Item = (&PeerId, Seat)> {
+    fn of(shard: &Shard) -> impl Iterator<Item = (&PeerId, ShardRole)> {
         let target = shard.moving.as_ref().map(|moving| &moving.to);
-        let owner = shard.owner.iter().map(|peer| (peer, Seat::Owned));
-        let copies = shard.replicas.iter().map(|peer| (peer, Seat::Copy));
-        owner.chain(copies).chain(target.map(|peer| (peer, Seat::Incoming)))
+        let owner = shard.owner.iter().map(|peer| (peer, ShardRole::Owned));
+        let copies = shard.replicas.iter().map(|peer| (peer, ShardRole::Copy));
+        owner.chain(copies).chain(target.map(|peer| (peer, ShardRole::Incoming)))
     }
 
-    fn add(&mut self, seat: Seat) {
+    fn add(&mut self, seat: ShardRole) {
         let count = match seat {
-            Seat::Owned => &mut self.owned,
-            Seat::Copy => &mut self.copies,
-            Seat::Incoming => &mut self.incoming,
+            ShardRole::Owned => &mut self.owned,
+            ShardRole::Copy => &mut self.copies,
+            ShardRole::Incoming => &mut self.incoming,
         };
         *count += 1;
     }
@@ -154,7 +154,7 @@ struct ShardView<'a> {
     mesh: &'a MeshState,
     puts: BTreeMap<&'a ShardId, &'a Shard>,
     /// For each peer, its role counts in the changed shards, before and after the change.
-    seats: BTreeMap<&'a PeerId, (Seats, Seats)>,
+    seats: BTreeMap<&'a PeerId, (RoleCounts, RoleCounts)>,
     /// Peers that get no shards, because they are queued for a drain.
     leaving: BTreeSet<&'a PeerId>,
     /// Maximum number of a peer's shards that are inspected for blockers.
@@ -175,10 +175,10 @@ impl<'a> ShardView<'a> {
     fn put(&mut self, after: &'a Shard) {
         self.puts.insert(&after.id, after);
         let before = self.mesh.shard(&after.id);
-        for (peer, seat) in before.into_iter().flat_map(Seats::of) {
+        for (peer, seat) in before.into_iter().flat_map(RoleCounts::of) {
             self.seats.entry(peer).or_default().0.add(seat);
         }
-        for (peer, seat) in Seats::of(after) {
+        for (peer, seat) in RoleCounts::of(after) {
             self.seats.entry(peer).or_default().1.add(seat);
         }
     }
@@ -187,10 +187,10 @@ impl<'a> ShardView<'a> {
         self.puts.get(id).copied().or_else(|| self.mesh.shard(id))
     }
 
-    fn seats(&self, peer: &PeerId) -> Seats {
+    fn seats(&self, peer: &PeerId) -> RoleCounts {
         let (before, after) = self.seats.get(peer).copied().unwrap_or_default();
         let count = |all: u64, before, after| all.saturating_add(after).saturating_sub(before);
-        Seats {
+        RoleCounts {
             owned: count(self.mesh.shards_owned(peer), before.owned, after.owned),
             copies: count(self.mesh.shards_copied(peer), before.copies, after.copies),
             incoming: count(self.mesh.shards_coming(peer), before.incoming, after.incoming),
@@ -218,25 +218,25 @@ impl<'a> ShardView<'a> {
     fn waits_for(&self, peer: &Peer, step: usize, forced: bool) -> String {
         let seats = self.seats(&peer.id);
         let (what, causes) = match seats {
-            Seats {
+            RoleCounts {
                 owned: 0, copies: 0, ..
             } if forced => {
                 return "owns nothing; forced, so it waits for nobody".to_owned();
             }
             seats if forced => return format!("forced: leaves {} behind", seats.left()),
-            Seats {
+            RoleCounts {
                 owned: 0,
                 copies: 0,
                 incoming: 0,
             } if step <= 1 => {
                 return "owns nothing; gives data planes time to notice that it takes no new work".to_owned();
             }
-            Seats {
+            RoleCounts {
                 owned: 0,
                 copies: 0,
                 incoming: 0,
             } => return "owns nothing; sees that it stays so".to_owned(),
-            Seats {
+            RoleCounts {
                 owned: 0,
                 copies: 0,
                 incoming,
@@ -247,14 +247,14 @@ impl<'a> ShardView<'a> {
                 );
                 (what, Causes::default())
             }
-            Seats { owned: 0, copies, .. } => {
+            RoleCounts { owned: 0, copies, .. } => {
                 let what = format!(
                     "owns nothing; waits for {} to be placed elsewhere",
                     many(copies, "copy")
                 );
                 (what, self.replica_blockers(peer))
             }
-            Seats { owned, .. } => {
+            RoleCounts { owned, .. } => {
                 let what = format!("waits for {} to move", many(owned, "shard"));
                 (what, self.shard_blockers(peer))
             }

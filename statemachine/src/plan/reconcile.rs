@@ -11,7 +11,7 @@ use super::{
     by_load::{heaviest_first, ready},
     hand_over::is_handing_over,
     holders::HoldersKey,
-    room::{Begin, Running},
+    room::{Begin, RunningMoves},
     shards::{Members, Purpose, PlacementStatus, about_to_drain, is_first_placement, is_served, keeps, layout, placement_status},
     targets::{Projection, Readiness, Targets},
 };
@@ -104,9 +104,9 @@ pub fn round(mesh: &MeshState, now_ms: u64, avoid: &MoveBackoff, loads: &Loads) 
     }
     let leaving = about_to_drain(mesh);
     let mut projection = Projection::new(mesh, loads);
-    let mut previous: Option<(HoldersKey<'_>, Takers)> = None;
+    let mut previous: Option<(HoldersKey<'_>, Candidates)> = None;
     let mut scheduler = MoveScheduler {
-        running: Running::now(mesh),
+        running: RunningMoves::now(mesh),
         slow: slow(mesh, now_ms),
         blocked: false,
         avoid,
@@ -129,7 +129,7 @@ pub fn round(mesh: &MeshState, now_ms: u64, avoid: &MoveBackoff, loads: &Loads) 
         previous.take_if(|(other, _)| *other != key);
         let (_, takers) = previous.get_or_insert_with(|| {
             let members = Members::of(mesh, namespace).keeping(&leaving);
-            (key, Takers::new(members, &avoided, loads))
+            (key, Candidates::new(members, &avoided, loads))
         });
         let mut shards: Vec<&Shard> = homeless.iter().filter_map(|id| mesh.shard(id)).collect();
         if mesh.joined_count(namespace.service_name()) > 0 && is_starting_up(mesh, &takers.all, now_ms) {
@@ -150,7 +150,7 @@ fn is_starting_up(mesh: &MeshState, members: &Members, now_ms: u64) -> bool {
 }
 
 /// The members of a namespace. Consecutive namespaces with the same holders share them.
-struct Takers {
+struct Candidates {
     /// Busy and unfit members take shards here.
     all: Members,
     /// Busy and unfit members take nothing here.
@@ -159,7 +159,7 @@ struct Takers {
     able: bool,
 }
 
-impl Takers {
+impl Candidates {
     fn new(members: Members, avoided: &BTreeSet<&PeerId>, loads: &Loads) -> Self {
         let members = members.taking_only(|peer| Readiness::of(loads, peer) != Readiness::Stopping);
         let able = members.members.iter().any(|member| member.takes);
@@ -200,7 +200,7 @@ fn end(mesh: &MeshState, loads: &Loads, shard: &Shard, now_ms: u64) -> Option<En
 /// ones, so a fixed order makes the result independent of round boundaries and leader changes. A shard may be overtaken
 /// only if it waits for a slow peer.
 struct MoveScheduler<'a> {
-    running: Running,
+    running: RunningMoves,
     /// Peers in a move that has used half of its step timeout.
     slow: BTreeSet<PeerId>,
     /// True once a shard of this namespace waits. No later shard may begin.
@@ -245,7 +245,7 @@ enum Need {
 fn need(
     mesh: &MeshState,
     loads: &Loads,
-    takers: &Takers,
+    takers: &Candidates,
     shard: &Shard,
     scheduler: &mut MoveScheduler<'_>,
     round: &mut Round,
@@ -292,7 +292,7 @@ fn need(
 fn place(
     mesh: &MeshState,
     namespace: &Namespace,
-    takers: &Takers,
+    takers: &Candidates,
     homeless: &[&Shard],
     projection: &mut Projection<'_>,
     scheduler: &mut MoveScheduler<'_>,

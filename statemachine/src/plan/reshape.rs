@@ -48,14 +48,14 @@ pub fn target(
 
 /// The number of shards that a target placement moves.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub struct Moved {
+pub struct MoveCounts {
     /// All moved shards.
     pub all: u32,
     /// Moved shards whose owner could have kept them.
     pub avoidable: u32,
 }
 
-impl Moved {
+impl MoveCounts {
     /// Returns the share of `shards` that moves avoidably, in tenths of a percent, rounded up.
     #[must_use]
     pub fn avoidable_permille(self, shards: u32) -> u32 {
@@ -66,8 +66,8 @@ impl Moved {
 
 /// Counts the shards that a target placement would move from their current owners.
 #[must_use]
-pub fn moved(mesh: &MeshState, namespace: &Namespace, target: &Target) -> Moved {
-    let mut moved = Moved::default();
+pub fn moved(mesh: &MeshState, namespace: &Namespace, target: &Target) -> MoveCounts {
+    let mut moved = MoveCounts::default();
     for shard in mesh.shards_of(&namespace.id) {
         if bound_for(mesh, shard, target).is_some() {
             moved.all += 1;
@@ -100,7 +100,7 @@ fn is_in_doubt(mesh: &MeshState, peer: &PeerId) -> bool {
 
 /// The remaining work of a reshape.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub struct Rest {
+pub struct RemainingWork {
     /// Moves that can begin: the shard, its epoch, the target and the cause.
     pub begin: Vec<(ShardId, u64, PeerId, Cause)>,
     /// Number of shards that are moving, for any cause.
@@ -109,7 +109,7 @@ pub struct Rest {
     pub in_doubt: u32,
 }
 
-impl Rest {
+impl RemainingWork {
     /// Returns the number of shards that are not in place.
     #[must_use]
     pub fn len(&self) -> u32 {
@@ -129,8 +129,8 @@ impl Rest {
 /// Computes the remaining owner changes. A shard stays where it is if it has been paused or disabled, or if its target
 /// no longer accepts shards.
 #[must_use]
-pub fn rest(mesh: &MeshState, namespace: &Namespace, target: &Target) -> Rest {
-    let mut rest = Rest::default();
+pub fn rest(mesh: &MeshState, namespace: &Namespace, target: &Target) -> RemainingWork {
+    let mut rest = RemainingWork::default();
     for shard in mesh.shards_of(&namespace.id) {
         rest.moving += u32::from(shard.moving.is_some());
         if let Some(to) = bound_for(mesh, shard, target) {

@@ -12,7 +12,7 @@ pub type Begin = (ShardId, u64, PeerId, Cause);
 
 /// Counts of running moves: in total, by source or target peer, and by namespace.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub struct Running {
+pub struct RunningMoves {
     all: u64,
     peers: BTreeMap<PeerId, u64>,
     namespaces: BTreeMap<NamespaceId, u64>,
@@ -31,7 +31,7 @@ pub struct LimitUsage {
     pub limit: u64,
 }
 
-impl Running {
+impl RunningMoves {
     /// Counts the running moves of the mesh.
     #[must_use]
     pub fn now(mesh: &MeshState) -> Self {

@@ -30,7 +30,7 @@ impl Members {
         let holders = Holders::new(mesh, namespace, spec);
         let selects = |peer: &&Peer| holders.include(peer);
         let peers: Vec<&Peer> = mesh.peers_after(None).map(|peer| &**peer).filter(selects).collect();
-        let heard = peers.iter().any(|peer| is_heard(peer));
+        let heard = peers.iter().any(|peer| has_sent_heartbeat(peer));
         Self::selected(peers.into_iter(), heard)
     }
 
@@ -51,7 +51,7 @@ impl Members {
                 weight: peer.spec.weight,
                 region: peer.spec.region.clone(),
                 zone: peer.spec.zone.clone(),
-                takes: takes && (is_heard(peer) || !heard),
+                takes: takes && (has_sent_heartbeat(peer) || !heard),
             });
         }
         found
@@ -155,7 +155,7 @@ pub(crate) fn is_first_placement(mesh: &MeshState, shard: &Shard, to: &PeerId) -
 
 /// Returns true if a peer has ever sent a heartbeat.
 #[must_use]
-pub fn is_heard(peer: &Peer) -> bool {
+pub fn has_sent_heartbeat(peer: &Peer) -> bool {
     match peer.health {
         Health::Unknown => false,
         Health::Alive | Health::Suspect | Health::Dead => true,
@@ -174,10 +174,10 @@ pub fn has_eligible_target(mesh: &MeshState, namespace: &NamespaceId, but: &Peer
             continue;
         }
         let takes = peer.id != *but && placement_status(peer) == PlacementStatus::Takes && !leaving.contains(&peer.id);
-        if takes && is_heard(peer) {
+        if takes && has_sent_heartbeat(peer) {
             return true;
         }
-        heard |= is_heard(peer);
+        heard |= has_sent_heartbeat(peer);
         unheard_take |= takes;
     }
     unheard_take && !heard

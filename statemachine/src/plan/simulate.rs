@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 use super::{
     by_load::next_layout,
     holders::Holders,
-    shards::{Layout, Members, Purpose, PlacementStatus, is_heard, placement_status},
+    shards::{Layout, Members, Purpose, PlacementStatus, has_sent_heartbeat, placement_status},
     targets::Projection,
 };
 use crate::{
@@ -74,7 +74,7 @@ impl Scenario {
 
 /// A shard that would change its owner.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Moved {
+pub struct SimulatedMove {
     /// Its index.
     pub shard: u32,
     /// The current owner.
@@ -98,7 +98,7 @@ pub struct Load {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Simulation {
     /// Shards that would change their owner, ordered by index.
-    pub moved: Vec<Moved>,
+    pub moved: Vec<SimulatedMove>,
     /// Number of new copies that would be created.
     pub copied: u64,
     /// Each peer's shard counts before and after the change.
@@ -172,7 +172,7 @@ impl<'a> Stage<'a> {
         // Removed peers count too, because a drain leaves them registered.
         let heard = mesh
             .peers_after(None)
-            .any(|peer| is_heard(peer) && holders.include(peer));
+            .any(|peer| has_sent_heartbeat(peer) && holders.include(peer));
         // The labels of a new peer are unknown. Assume that it will be selected and will send heartbeats.
         let nodes = scenario.nodes.iter().map(|node| &node.id);
         let newcomers: BTreeSet<&PeerId> = nodes.filter(|id| mesh.peer(id).is_none()).collect();
@@ -312,7 +312,7 @@ fn compare(
         let is_held = matches!(shard.status, ShardStatus::Paused | ShardStatus::Disabled);
         simulation.held += u64::from(is_held && !shard.owner.as_ref().is_some_and(keeps));
         if owner != shard.owner.as_ref() {
-            simulation.moved.push(Moved {
+            simulation.moved.push(SimulatedMove {
                 shard: index,
                 from: shard.owner.clone(),
                 to: owner.cloned(),

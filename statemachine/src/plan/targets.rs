@@ -56,7 +56,7 @@ impl Readiness {
 
 /// Load in points, and a number of shards.
 #[derive(Debug, Default, Clone, Copy)]
-struct Holding {
+struct AssignedLoad {
     load: u64,
     shards: u64,
 }
@@ -65,14 +65,14 @@ struct Holding {
 #[derive(Debug)]
 pub struct Projection<'a> {
     loads: &'a Loads,
-    peers: BTreeMap<PeerId, Holding>,
+    peers: BTreeMap<PeerId, AssignedLoad>,
 }
 
 impl<'a> Projection<'a> {
     /// Starts from the present loads and the moves that run.
     #[must_use]
     pub fn new(mesh: &MeshState, loads: &'a Loads) -> Self {
-        let holding = |peer: &PeerLoad| Holding {
+        let holding = |peer: &PeerLoad| AssignedLoad {
             load: peer.load + peer.surge,
             shards: peer.shards,
         };
@@ -104,7 +104,7 @@ impl<'a> Projection<'a> {
         target.shards += 1;
     }
 
-    fn of(&self, peer: &PeerId) -> Holding {
+    fn of(&self, peer: &PeerId) -> AssignedLoad {
         self.peers.get(peer).copied().unwrap_or_default()
     }
 }
@@ -116,9 +116,9 @@ struct Candidate {
     /// False if the namespace prefers another region.
     in_region: bool,
     capacity: u64,
-    holding: Holding,
+    holding: AssignedLoad,
     /// The top of its band, and its limit of shards, once all homeless shards are placed.
-    limit: Holding,
+    limit: AssignedLoad,
 }
 
 impl Candidate {
@@ -175,7 +175,7 @@ impl<'a, 'l> Targets<'a, 'l> {
                 .unwrap_or_else(|| scale(member.weight.into(), capacities, weights))
                 .max(1),
             holding: projection.of(id),
-            limit: Holding::default(),
+            limit: AssignedLoad::default(),
         });
         let mut targets = Self {
             candidates: candidates.collect(),
@@ -194,7 +194,7 @@ impl<'a, 'l> Targets<'a, 'l> {
 
     /// Divides all that the takers hold, and the namespace's homeless shards, among the takers.
     fn set_limits(&mut self, mesh: &MeshState, namespace: &NamespaceId) {
-        let (mut total, mut capacity) = (Holding::default(), 0_u128);
+        let (mut total, mut capacity) = (AssignedLoad::default(), 0_u128);
         for (_, candidate) in self.takers().filter(|(_, candidate)| candidate.readiness == self.best) {
             total.load += candidate.holding.load;
             total.shards += candidate.holding.shards;
@@ -217,7 +217,7 @@ impl<'a, 'l> Targets<'a, 'l> {
                     capacity * 100,
                 )
             };
-            candidate.limit = Holding {
+            candidate.limit = AssignedLoad {
                 load: part(total.load, 100 + settings.rebalance_band_percent),
                 shards: part(total.shards, settings.rebalance_count_max_percent).max(1),
             };

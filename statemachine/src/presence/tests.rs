@@ -49,7 +49,7 @@ impl Fleet {
         }
         let findings = self
             .table
-            .judge(self.now_ms, self.known.iter().map(|(id, known)| (id, *known)));
+            .evaluate(self.now_ms, self.known.iter().map(|(id, known)| (id, *known)));
         self.mass = findings.mass_silence.is_some();
         self.table.settled(findings.seen.iter().map(|(id, ..)| id));
         for (id, from, to) in findings.seen {
@@ -260,12 +260,12 @@ fn peer_gets_no_lease_while_its_suspicion_is_pending() {
     let alive = fleet.known[&id];
     let late = fleet.now_ms + 5_000;
     let others = [(&id, alive)];
-    let findings = fleet.table.judge(late, others.into_iter());
+    let findings = fleet.table.evaluate(late, others.into_iter());
     assert_eq!(findings.seen, [(id.clone(), Health::Alive, Health::Suspect)]);
     // The peer sends a heartbeat while the proposal is in flight. The proposal may still commit with its original time.
     let beat = |fleet: &mut Fleet| fleet.table.beat(&id, alive, late + 1, Report::default());
     assert_eq!(beat(&mut fleet), 0);
-    let again = fleet.table.judge(late + 2, others.into_iter());
+    let again = fleet.table.evaluate(late + 2, others.into_iter());
     assert_eq!(again.seen, findings.seen, "a pending suspicion is proposed again");
     fleet.table.settled([&id].into_iter());
     assert_eq!(beat(&mut fleet), 10_000);
@@ -302,7 +302,7 @@ fn heartbeat_burst_does_not_revive_a_peer() {
     };
     let alive = |table: &mut Table, now_ms: u64| {
         table.beat(&peer, known, now_ms, Report::default());
-        let findings = table.judge(now_ms, std::iter::once((&peer, known)));
+        let findings = table.evaluate(now_ms, std::iter::once((&peer, known)));
         !findings.seen.is_empty()
     };
     assert!((0..1_000).all(|beat| !alive(&mut table, 100 + beat / 100)));

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::eligibility::{Eligibility, Obstacle, is_balancing_to};
 use crate::{
     MeshState, PeerId, Stamp,
-    plan::room::Running,
+    plan::room::RunningMoves,
     record::{
         Guardrail, GuardrailRule, MoveFailure, MoveReason, MoveState, Plan, PlanBody, PlanEnd, PlanState, PlannedMove,
         Shard, SkipReason,
@@ -50,7 +50,7 @@ pub(crate) fn advance<'a>(
         body,
         unfit,
         eligibility: Eligibility::new(mesh, plan.purpose, now),
-        running: Running::now(mesh),
+        running: RunningMoves::now(mesh),
         step: Advance {
             plan,
             begin: Vec::new(),
@@ -84,7 +84,7 @@ struct Chooser<'a, 'b> {
     body: &'a PlanBody,
     unfit: &'b BTreeSet<PeerId>,
     eligibility: Eligibility<'a>,
-    running: Running,
+    running: RunningMoves,
     step: Advance<'a>,
 }
 
@@ -160,7 +160,7 @@ impl<'a> Chooser<'a, '_> {
 #[must_use]
 pub fn next_move_waits_for(mesh: &MeshState, plan: &Plan) -> Option<Guardrail> {
     let next = mesh.plan_body(&plan.id)?.moves.get(plan.execution.cursor as usize)?;
-    Running::now(mesh).limit_reached(mesh, mesh.shard(&next.shard)?, &next.to)
+    RunningMoves::now(mesh).limit_reached(mesh, mesh.shard(&next.shard)?, &next.to)
 }
 
 /// Returns the reason to fail a plan that has taken too long, if any.
@@ -188,7 +188,7 @@ fn overdue(
 /// Estimates how many of a plan's moves the concurrency limits admit at once.
 pub(crate) fn width(mesh: &MeshState, plan: &Plan) -> u32 {
     let moves = mesh.plan_body(&plan.id).into_iter().flat_map(|body| &body.moves);
-    let (mut running, mut seen, mut full_rounds, mut in_full_rounds) = (Running::default(), 0_u32, 0, 0);
+    let (mut running, mut seen, mut full_rounds, mut in_full_rounds) = (RunningMoves::default(), 0_u32, 0, 0);
     for planned in moves.skip(plan.trial() as usize).take(WIDTH_SAMPLE) {
         let Some(shard) = mesh.shard(&planned.shard) else {
             continue;
@@ -198,7 +198,7 @@ pub(crate) fn width(mesh: &MeshState, plan: &Plan) -> u32 {
             ..shard.clone()
         };
         if !running.admits(mesh, &shard, &planned.to) {
-            (running, full_rounds, in_full_rounds) = (Running::default(), full_rounds + 1, seen);
+            (running, full_rounds, in_full_rounds) = (RunningMoves::default(), full_rounds + 1, seen);
         }
         running.add(&shard, &planned.to);
         seen += 1;

@@ -2,7 +2,7 @@
 
 use meshkit_statemachine::{
     self as sm, ClusterId, Epoch, Event, Outcome, Rejection, RestoreMesh, Revision, TimelineId,
-    backup::{Check, Checked, Decoder, Encoder, End, Header, Part, Row, TABLES, index_rows},
+    backup::{Check, VerifiedBackup, Decoder, Encoder, End, Header, Part, Row, TABLES, index_rows},
     record::{ClusterPhase, Kind},
     rows::{Table, history_key},
 };
@@ -58,7 +58,7 @@ fn parts(bytes: &[u8], piece: usize) -> Result<(Vec<Part>, End), String> {
     Ok((parts, end))
 }
 
-pub fn check(bytes: &[u8]) -> Result<Checked, String> {
+pub fn check(bytes: &[u8]) -> Result<VerifiedBackup, String> {
     let (parts, end) = parts(bytes, 4096)?;
     let mut check = Check::new();
     for part in &parts {
@@ -72,7 +72,7 @@ fn backup_round_trips_the_state() {
     let world = world();
     let bytes = save(&world);
     assert_eq!(parts(&bytes, 1), parts(&bytes, 1 << 20));
-    let Checked { contents, state } = check(&bytes).unwrap();
+    let VerifiedBackup { contents, state } = check(&bytes).unwrap();
     assert_eq!(state.mesh.digest(), world.state.mesh.digest());
     assert_eq!(contents.header.digest, world.state.mesh.digest());
     assert_eq!((contents.peers, contents.revisions), (4, 8));

@@ -429,7 +429,7 @@ fn the_cluster_partition_takes_no_revision_and_stays_out_of_the_digest() {
     );
     let head = world.state.cluster.audit_head();
     let again = apply(&mut world.state, &Entry::Cluster(remove));
-    assert!(matches!(again.answer, ApplyOutcome::Cluster(cluster::Outcome::Unchanged)));
+    assert!(matches!(again.outcome, ApplyOutcome::Cluster(cluster::Outcome::Unchanged)));
     assert_eq!(world.state.cluster.audit_head(), head);
     assert_eq!(world.reload().cluster.audit_head(), head);
     assert!(world.reload().cluster.is_removed(NodeId(3)));

@@ -322,7 +322,7 @@ proptest! {
     fn rejection_matches_the_failed_check(steps in prop::collection::vec(step(), 1..64)) {
         play(&steps, |before, proposal, _, recorded| {
             let seen = preview(before, proposal);
-            let ApplyOutcome::Recorded(again) = &seen.answer else { panic!("{:?}", seen.answer) };
+            let ApplyOutcome::Recorded(again) = &seen.outcome else { panic!("{:?}", seen.outcome) };
             // The preview of a staged request shows its effects after approval.
             if !matches!(recorded.unit.outcome, Outcome::Staged { .. }) {
                 assert_eq!(again.unit, recorded.unit, "collecting checks does not change the unit");
@@ -429,7 +429,7 @@ proptest! {
             let entry = Entry::Replicated(Replicated { unit: recorded.bytes.to_vec(), chain: recorded.chain });
             let ApplyOutcome::Recorded(repeated) = passive.apply(&entry) else { panic!() };
             prop_assert_eq!(&*repeated, &recorded);
-            prop_assert!(matches!(passive.apply(&entry), ApplyOutcome::AlreadyHere), "never applied twice");
+            prop_assert!(matches!(passive.apply(&entry), ApplyOutcome::AlreadyApplied), "never applied twice");
         }
         prop_assert_eq!(passive.state.mesh.digest(), world.state.mesh.digest());
         prop_assert_eq!(&passive.rows[&Table::Records], &world.rows[&Table::Records]);

@@ -103,7 +103,7 @@ impl World {
                 None => table.remove(&row.key),
             };
         }
-        applied.answer
+        applied.outcome
     }
 
     pub fn propose(&mut self, proposal: Proposal) -> Arc<Recorded> {

@@ -224,10 +224,10 @@ impl Core {
     /// Commits a request and builds its result.
     async fn commit(&self, call: &Call, request: Request, named: &ResponseRecord) -> Result<MutationResult, Error> {
         let committed = self.propose(request, call.deadline).await?;
-        let recorded = match committed.answer {
+        let recorded = match committed.outcome {
             ApplyOutcome::Recorded(recorded) => recorded,
             ApplyOutcome::Refused(rejection) => return Err(rejection.into()),
-            ApplyOutcome::AlreadyHere
+            ApplyOutcome::AlreadyApplied
             | ApplyOutcome::ReplicationRefused(_)
             | ApplyOutcome::Cluster(_)
             | ApplyOutcome::Batch(_)
@@ -242,7 +242,7 @@ impl Core {
                 result.map_err(|error| committed_without_response(revision, &error))
             }
             Outcome::Rejected(rejection) => Err(rejection.clone().into()),
-            Outcome::Staged { approval, .. } => Err(self.staged(call, &recorded, approval).await),
+            Outcome::Staged { approval, .. } => Err(self.staged_error(call, &recorded, approval).await),
             Outcome::Replayed { of } => self.replay(call, *of, named).await,
         }
     }
@@ -290,7 +290,7 @@ impl Core {
                 ..self.result_of(call, &first, named).await?
             }),
             Outcome::Rejected(rejection) => Err(Error::from(rejection.clone()).replayed()),
-            Outcome::Staged { approval, .. } => Err(self.staged(call, &first, approval).await.replayed()),
+            Outcome::Staged { approval, .. } => Err(self.staged_error(call, &first, approval).await.replayed()),
             Outcome::Replayed { .. } => Err(Error::internal("a replayed request refers to another replay")),
         }
     }
@@ -301,11 +301,11 @@ impl Core {
             return None;
         };
         match &recorded.unit.outcome {
-            Outcome::Staged { approval, .. } => Some(self.staged(call, recorded, approval).await),
+            Outcome::Staged { approval, .. } => Some(self.staged_error(call, recorded, approval).await),
             Outcome::Replayed { of } => match self.handle.view().unit(*of) {
                 Ok(first) => match &first.as_deref()?.unit.outcome {
                     Outcome::Staged { approval, .. } => {
-                        Some(self.staged(call, first.as_deref()?, approval).await.replayed())
+                        Some(self.staged_error(call, first.as_deref()?, approval).await.replayed())
                     }
                     Outcome::Applied { .. } | Outcome::Rejected(_) | Outcome::Replayed { .. } => None,
                 },
@@ -316,7 +316,7 @@ impl Core {
     }
 
     /// Returns the `pending_approval` error for a staged request.
-    async fn staged(&self, call: &Call, recorded: &Recorded, id: &ApprovalId) -> Error {
+    async fn staged_error(&self, call: &Call, recorded: &Recorded, id: &ApprovalId) -> Error {
         match self.record_of(call, recorded, Kind::Approval, id.as_str()).await {
             Ok(record) => v1::Approval::from_record(&record).map_or_else(
                 || Error::internal("the staged record is not an approval request"),
@@ -362,10 +362,10 @@ impl Core {
         let state = view.state();
         let revision = state.mesh.position().revision;
         let preview = statemachine::preview(state, &request.stamp(self.stamp(state)));
-        let recorded = match &preview.answer {
+        let recorded = match &preview.outcome {
             ApplyOutcome::Recorded(recorded) => recorded,
             ApplyOutcome::Refused(rejection) => return Err(rejection.clone().into()),
-            ApplyOutcome::AlreadyHere
+            ApplyOutcome::AlreadyApplied
             | ApplyOutcome::ReplicationRefused(_)
             | ApplyOutcome::Cluster(_)
             | ApplyOutcome::Batch(_)

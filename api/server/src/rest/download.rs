@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, body::Body};
 
-use super::answer::{check, is_contract_header};
+use super::response::{check, is_contract_header};
 use crate::{
     Error,
     wire::{body::DeadlineBody, framing},

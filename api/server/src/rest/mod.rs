@@ -1,7 +1,7 @@
 //! REST transcoding. A request's JSON, path and query become the RPC's message, and the response becomes JSON. This
 //! module has no RPC-specific logic.
 
-mod answer;
+mod response;
 mod download;
 mod events;
 pub mod openapi;
@@ -10,7 +10,7 @@ pub(crate) mod router;
 mod wire_json;
 
 pub(crate) use self::{
-    answer::{ResponseOptions, answer},
+    response::{ResponseOptions, answer},
     download::download,
     events::{EVENT_STREAM, RETRY, check_accepts_events, error as error_event, event, retry_stream},
     request::{

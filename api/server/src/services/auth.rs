@@ -242,10 +242,10 @@ impl Api {
             conditions: Conditions::default(),
             command,
         };
-        let carried = handle.propose_anywhere(request, call.deadline).await?;
-        let revision = carried
+        let forwarded = handle.propose_anywhere(request, call.deadline).await?;
+        let revision = forwarded
             .revision
-            .ok_or(carried.refused.unwrap_or(Rejection::MeshNotInitialized))?;
+            .ok_or(forwarded.refused.unwrap_or(Rejection::MeshNotInitialized))?;
         match handle.view().unit(revision)?.map(|unit| unit.unit.outcome.clone()) {
             Some(Outcome::Rejected(rejection)) => Err(rejection.into()),
             Some(Outcome::Applied { .. } | Outcome::Staged { .. } | Outcome::Replayed { .. }) | None => Ok(revision),

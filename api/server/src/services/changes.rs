@@ -166,13 +166,13 @@ impl Api {
         let request = self.audit_request(received, change)?;
         let committed = self.core.handle.propose(request, received.call.deadline).await?;
         // An active cluster without its lease must also be able to replace a node.
-        if let ApplyOutcome::Refused(Rejection::NotActive { .. }) = committed.answer {
+        if let ApplyOutcome::Refused(Rejection::NotActive { .. }) = committed.outcome {
             return self.decide_in_cluster(&received.call, change).await;
         }
-        if let Some(pending) = self.core.pending_approval_error(&received.call, &committed.answer).await {
+        if let Some(pending) = self.core.pending_approval_error(&received.call, &committed.outcome).await {
             return Err(pending);
         }
-        change_mode(&committed.answer)
+        change_mode(&committed.outcome)
     }
 
     /// Approves and records a change through the cluster's own trail.
@@ -229,7 +229,7 @@ impl Api {
         }
         let stamp = self.core.stamp(view.state());
         let preview = statemachine::preview(view.state(), &self.audit_request(received, change)?.stamp(stamp));
-        let ApplyOutcome::Recorded(recorded) = &preview.answer else {
+        let ApplyOutcome::Recorded(recorded) = &preview.outcome else {
             return Ok(false);
         };
         // A first attempt that was staged for approval was not carried out.
@@ -305,7 +305,7 @@ fn change_mode(answer: &ApplyOutcome) -> Result<ChangeMode, Error> {
             Outcome::Staged { .. } => Err(Error::internal("a staged change was treated as approved")),
         },
         ApplyOutcome::Refused(rejection) => Err(Error::from(rejection.clone())),
-        ApplyOutcome::AlreadyHere
+        ApplyOutcome::AlreadyApplied
         | ApplyOutcome::ReplicationRefused(_)
         | ApplyOutcome::Cluster(_)
         | ApplyOutcome::Batch(_)

@@ -196,7 +196,7 @@ impl Api {
             reason: change.why(),
         };
         let committed = self.core.handle.propose_cluster(command, call.deadline).await?;
-        if let ApplyOutcome::Cluster(cluster::Outcome::NodeRemoved) = committed.answer {
+        if let ApplyOutcome::Cluster(cluster::Outcome::NodeRemoved) = committed.outcome {
             return Err(self.audit_rejection(received, change, removed_for_good(node)));
         }
         let token = self.token(node, status, &secret, expires_ms);

@@ -210,13 +210,13 @@ impl Hub {
 
     /// Processes a revision and those already queued behind it. Returns false if there is a gap.
     fn process_batch(&self, core: &Core, first: Arc<Recorded>, units: &mut broadcast::Receiver<Arc<Recorded>>) -> bool {
-        let mut follows = self.take(core, first);
+        let mut follows = self.process_revision(core, first);
         for _ in 1..BURST_MAX {
             if !follows {
                 break;
             }
             follows = match units.try_recv() {
-                Ok(recorded) => self.take(core, recorded),
+                Ok(recorded) => self.process_revision(core, recorded),
                 Err(TryRecvError::Lagged(_)) => false,
                 // The main loop's next receive notices a closed channel.
                 Err(TryRecvError::Empty | TryRecvError::Closed) => break,
@@ -232,7 +232,7 @@ impl Hub {
     }
 
     /// Processes one revision. Returns false if it does not follow the head.
-    fn take(&self, core: &Core, recorded: Arc<Recorded>) -> bool {
+    fn process_revision(&self, core: &Core, recorded: Arc<Recorded>) -> bool {
         let (feeds, previous) = {
             let mut inner = self.inner.lock();
             if recorded.unit.parent != inner.head {
@@ -242,7 +242,7 @@ impl Hub {
             }
             let previous = std::mem::replace(&mut inner.chain, recorded.chain);
             inner.head = recorded.unit.position;
-            inner.keep(Arc::clone(&recorded), previous, self.recent_bytes_max);
+            inner.cache_recent(Arc::clone(&recorded), previous, self.recent_bytes_max);
             let feeds: Vec<_> = inner.feeds.values().filter_map(Weak::upgrade).collect();
             (feeds, previous)
         };
@@ -277,7 +277,7 @@ impl Hub {
             match core.history.read("watch-hub", Instant::now() + READ_WITHIN, read).await {
                 Ok(units) if units.is_empty() => return false,
                 Ok(units) => {
-                    let follows = units.into_iter().all(|(recorded, _)| self.take(core, recorded));
+                    let follows = units.into_iter().all(|(recorded, _)| self.process_revision(core, recorded));
                     self.wake();
                     if !follows {
                         return false;
@@ -312,7 +312,7 @@ impl Hub {
 }
 
 impl Inner {
-    fn keep(&mut self, recorded: Arc<Recorded>, previous: Hash, bytes_max: usize) {
+    fn cache_recent(&mut self, recorded: Arc<Recorded>, previous: Hash, bytes_max: usize) {
         self.recent_bytes += cost(&recorded);
         self.recent.push_back((recorded, previous));
         while self.recent.len() > RECENT_MAX || self.recent_bytes > bytes_max {

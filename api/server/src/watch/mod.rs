@@ -96,12 +96,12 @@ pub(crate) async fn open(core: &Arc<Core>, hub: &Arc<Hub>, request: WatchRequest
     }
     let (at, snapshot) = resumed.map_or_else(|| without_token(&subject, &watch_options, &view), |from| (from, None));
     hub.wait_until_current(core).await;
-    let begun = begun(core, &call, headers, interval);
+    let begun = first_message(core, &call, headers, interval);
     let token = match snapshot {
         Some(_) => String::new(),
         None => subject.token(core.mesh(), at),
     };
-    let begun = subject.begun(begun, at, token);
+    let begun = subject.first_message(begun, at, token);
     let labels = WatchLabels {
         action: method.action.as_str(),
         api: match wire {
@@ -130,7 +130,7 @@ pub(crate) async fn open(core: &Arc<Core>, hub: &Arc<Hub>, request: WatchRequest
         progress_at: Instant::now() + first,
     };
     let watcher = Watcher::new(Arc::clone(core), Arc::clone(hub), feed, caller, beginning);
-    Ok(answer(core, wire, at.revision, watcher))
+    Ok(build_response(core, wire, at.revision, watcher))
 }
 
 /// Returns the view that a watch opens on, and the position of its resume token if it has one.
@@ -165,7 +165,7 @@ async fn start(
             .with(|problem| problem.field = "token".to_owned()));
     }
     contact::check(core).await?;
-    if let Err(error) = reach(core, position, call.deadline).await {
+    if let Err(error) = wait_for_position(core, position, call.deadline).await {
         // The active cluster can continue a token that this one has not reached.
         if error.code() == Code::Future {
             core.check_not_standby()?;
@@ -176,7 +176,7 @@ async fn start(
 }
 
 /// Builds the first message of a watch.
-fn begun(core: &Core, call: &Call, headers: &HeaderMap, interval: Duration) -> Begun {
+fn first_message(core: &Core, call: &Call, headers: &HeaderMap, interval: Duration) -> Begun {
     Begun {
         node: core.handle.node().to_string(),
         cluster: core.cluster.to_string(),
@@ -188,7 +188,7 @@ fn begun(core: &Core, call: &Call, headers: &HeaderMap, interval: Duration) -> B
     }
 }
 
-fn answer(core: &Core, wire: Wire, revision: Revision, watcher: Watcher) -> Response<Body> {
+fn build_response(core: &Core, wire: Wire, revision: Revision, watcher: Watcher) -> Response<Body> {
     let mut response = Response::new(Body::new(watcher));
     let out = response.headers_mut();
     *out = core.position_headers(revision);
@@ -244,7 +244,7 @@ fn timeline_of(mesh: &MeshState, revision: Revision) -> TimelineId {
 ///
 /// # Errors
 /// `future`, `diverged` or `compacted`.
-async fn reach(core: &Core, position: Position, deadline: Instant) -> Result<(), Error> {
+async fn wait_for_position(core: &Core, position: Position, deadline: Instant) -> Result<(), Error> {
     let until = deadline.min(Instant::now() + FUTURE_WITHIN);
     let mut applied = core.handle.watch_applied();
     loop {

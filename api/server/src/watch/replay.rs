@@ -34,7 +34,7 @@ pub(crate) struct HistoryBatch {
 ///
 /// # Errors
 /// `compacted` or `diverged` if the watch cannot resume from there, or an error in reading history.
-pub(crate) async fn past(
+pub(crate) async fn next_batch(
     core: Arc<Core>,
     hub: Arc<Hub>,
     feed: Arc<Feed>,
@@ -43,7 +43,7 @@ pub(crate) async fn past(
 ) -> Result<HistoryBatch, Error> {
     let limit = usize::try_from(CHUNK).unwrap_or(usize::MAX);
     if let Some(units) = hub.recent(at, limit) {
-        return Ok(selected(&feed, at, units, &core.handle.view()));
+        return Ok(filter_units(&feed, at, units, &core.handle.view()));
     }
     let view = core.handle.view();
     let deadline = tokio::time::Instant::now() + std::time::Duration::from_millis(core.config.deadlines.request_max_ms);
@@ -60,7 +60,7 @@ pub(crate) async fn past(
                 break;
             }
             scanned += CHUNK;
-            let more = selected(&feed, past.upto, units, &view);
+            let more = filter_units(&feed, past.upto, units, &view);
             bytes += more.events.iter().map(|event| event.cost()).sum::<usize>();
             past.events.extend(more.events);
             past.upto = more.upto;
@@ -104,7 +104,7 @@ pub(crate) fn read(view: &View, after: Revision) -> Result<ChainedUnits, Error> 
     history::chained(view, first, last)
 }
 
-fn selected(feed: &Feed, after: Position, units: ChainedUnits, view: &View) -> HistoryBatch {
+fn filter_units(feed: &Feed, after: Position, units: ChainedUnits, view: &View) -> HistoryBatch {
     let upto = units.last().map_or(after, |(recorded, _)| recorded.unit.position);
     let events = units
         .iter()

@@ -294,7 +294,7 @@ impl Subject {
     }
 
     /// Builds the first message.
-    pub(crate) fn begun(&self, begun: v1::watch_message::Begun, position: Position, token: String) -> Event {
+    pub(crate) fn first_message(&self, begun: v1::watch_message::Begun, position: Position, token: String) -> Event {
         let revision = position.revision.0;
         let bytes = if self.is_audit() {
             frames::grpc(&v1::WatchAuditMessage {

@@ -216,7 +216,7 @@ impl Watcher {
     }
 
     /// Returns the time by which the watch must be polled again.
-    fn due(&self, now: Instant) -> Instant {
+    fn next_wake_up(&self, now: Instant) -> Instant {
         let mut due = self.progress_at.min(self.caller.ends);
         if let Some(end_s) = self.caller.call.principal.expires_s {
             let left_ms = end_s.saturating_mul(1000).saturating_sub(self.core.clock.wall_ms());
@@ -254,7 +254,7 @@ impl Watcher {
 
     fn poll_next(&mut self, now: Instant, cx: &mut Context<'_>) -> Result<FramePoll, Error> {
         loop {
-            let due = self.due(now);
+            let due = self.next_wake_up(now);
             match &mut self.stage {
                 Stage::Begun(_) => return Ok(self.begin(now)),
                 Stage::Snapshot(snapshot) => {
@@ -301,7 +301,7 @@ impl Watcher {
                         self.resets = self.feed.resets();
                         let (core, hub, feed) = (Arc::clone(&self.core), Arc::clone(&self.hub), Arc::clone(&self.feed));
                         let request_id = self.caller.call.request_id.clone();
-                        self.stage = Stage::Reading(Box::pin(replay::past(core, hub, feed, self.at, request_id)));
+                        self.stage = Stage::Reading(Box::pin(replay::next_batch(core, hub, feed, self.at, request_id)));
                     }
                     FeedPoll::Idle(head) => {
                         self.live = true;

@@ -19,7 +19,7 @@ pub async fn propose(world: &World, command: Command) {
     };
     let deadline = Instant::now() + Duration::from_secs(20);
     let committed = world.leader().handle.propose(request, deadline).await.unwrap();
-    let statemachine::ApplyOutcome::Recorded(recorded) = committed.answer else {
+    let statemachine::ApplyOutcome::Recorded(recorded) = committed.outcome else {
         panic!("not recorded");
     };
     let statemachine::Outcome::Applied { .. } = recorded.unit.outcome else {

@@ -2,7 +2,7 @@
 
 use proto::v1::ListAuditRecordsRequest;
 
-use super::which::AuditFilter;
+use super::filter::AuditFilter;
 use crate::{
     app::App,
     failure::Failure,
@@ -18,7 +18,7 @@ const LIMIT: u32 = 100;
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    which: AuditFilter,
+    filter: AuditFilter,
     /// Only records at or after this time: 2026-01-31T12:00:00Z, or 2h for two hours ago
     #[arg(long, alias = "since", value_name = "TIME", value_parser = moment)]
     from: Option<prost_types::Timestamp>,
@@ -41,15 +41,15 @@ pub struct Args {
 
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let client = app.client()?;
-    let which = &args.which;
+    let filter = &args.filter;
     let request = |limit, cursor| ListAuditRecordsRequest {
         limit,
         cursor,
-        actor: which.actor.clone(),
-        target: which.target.clone(),
-        action: which.action.clone(),
-        outcome: which.outcome.unwrap_or_default().into(),
-        ticket: which.ticket.clone(),
+        actor: filter.actor.clone(),
+        target: filter.target.clone(),
+        action: filter.action.clone(),
+        outcome: filter.outcome.unwrap_or_default().into(),
+        ticket: filter.ticket.clone(),
         after_revision: args.after_revision,
         descending: !args.oldest_first,
         include_canonical: false,
@@ -65,7 +65,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     })
     .await?;
     if coverage == Coverage::Empty {
-        which.explain(app)?;
+        filter.explain(app)?;
         if let (Some(from), Some(to)) = (args.from, args.to)
             && (from.seconds, from.nanos) >= (to.seconds, to.nanos)
         {

@@ -3,7 +3,7 @@
 use api_client::watch::WatchAudit;
 use proto::v1::WatchAuditRequest;
 
-use super::which::AuditFilter;
+use super::filter::AuditFilter;
 use crate::{
     app::App,
     failure::Failure,
@@ -15,7 +15,7 @@ use crate::{
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    which: AuditFilter,
+    filter: AuditFilter,
     /// Start with all retained records instead of only new ones
     #[arg(long, conflicts_with = "token")]
     all: bool,
@@ -24,7 +24,7 @@ pub struct Args {
 }
 
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
-    args.which.explain(app)?;
+    args.filter.explain(app)?;
     if args.all {
         filters::note_history_floor(app).await?;
     }
@@ -34,7 +34,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         action,
         outcome,
         ticket,
-    } = args.which;
+    } = args.filter;
     let request = WatchAuditRequest {
         snapshot: args.all,
         actor,

@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 use crate::{
     app::App,
     failure::Failure,
-    output::{Format, Look, clean, json, table},
+    output::{Format, DisplayOptions, clean, json, table},
 };
 
 /// Arguments of `mesh context show`.
@@ -88,7 +88,7 @@ fn document(settings: &[Setting], args: &Args) -> Value {
     Value::Object(members.collect::<Map<_, _>>())
 }
 
-fn rows(settings: &[Setting], args: &Args, look: Look) -> String {
+fn rows(settings: &[Setting], args: &Args, look: DisplayOptions) -> String {
     let mut header = vec!["setting", "value"];
     if args.show_origin {
         header.push("origin");

@@ -7,7 +7,7 @@ use proto::v1::{DrainPeerRequest, peer::Status};
 
 use super::{
     drain_many,
-    which::{Selection, PeerSelector},
+    selection::{Selection, PeerSelector},
 };
 use crate::{
     app::App,
@@ -22,7 +22,7 @@ use crate::{
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    which: PeerSelector,
+    selector: PeerSelector,
     /// With a selector: maximum number of peers drained at the same time [default: 1]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     at_once: Option<u32>,
@@ -59,17 +59,17 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         force: args.force,
         confirm: args.confirm,
     };
-    match args.which.selection() {
+    match args.selector.selection() {
         Selection::One(_) if args.at_once.is_some() => Err(Failure::usage(
             "--at-once cannot be combined with a peer id",
             "omit it, or select several peers with -l",
         )),
-        Selection::One(id) => one(app, &client, &id, options, &args.wait, &args.mutation).await,
+        Selection::One(id) => drain_one(app, &client, &id, options, &args.wait, &args.mutation).await,
         Selection::Several(selector) => drain_many::run(app, &client, &selector, options, &args.wait, &args.mutation).await,
     }
 }
 
-async fn one(
+async fn drain_one(
     app: &mut App<'_>,
     client: &Client,
     id: &str,

@@ -2,7 +2,7 @@
 
 use proto::v1::UncordonPeerRequest;
 
-use super::which::{self, Selection, PeerSelector};
+use super::selection::{self, Selection, PeerSelector};
 use crate::{
     app::App,
     failure::Failure,
@@ -13,7 +13,7 @@ use crate::{
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    which: PeerSelector,
+    selector: PeerSelector,
     #[command(flatten)]
     mutation: MutationArgs,
 }
@@ -23,8 +23,8 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let mut request = UncordonPeerRequest::default();
     args.mutation.apply(&mut request);
     let call = |id| client.uncordon_peer(UncordonPeerRequest { id, ..request.clone() });
-    match args.which.selection() {
-        Selection::Several(selector) => which::each(app, &client, &selector, &args.mutation, "uncordoned", call).await,
+    match args.selector.selection() {
+        Selection::Several(selector) => selection::each(app, &client, &selector, &args.mutation, "uncordoned", call).await,
         Selection::One(id) => {
             mutation::peer(app, &client, &id, &args.mutation, Effect::Changed("uncordoned"), || {
                 call(id.clone())

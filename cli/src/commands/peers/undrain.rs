@@ -3,7 +3,7 @@
 use api_client::Client;
 use proto::v1::{ListNamespacesRequest, ListShardsRequest, Peer, UndrainPeerRequest, namespace::Phase, peer::Status};
 
-use super::which::{self, Selection, PeerSelector};
+use super::selection::{self, Selection, PeerSelector};
 use crate::{
     app::App,
     failure::Failure,
@@ -15,7 +15,7 @@ use crate::{
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    which: PeerSelector,
+    selector: PeerSelector,
     #[command(flatten)]
     wait: WaitArgs,
     #[command(flatten)]
@@ -27,10 +27,10 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let mut request = UndrainPeerRequest::default();
     args.mutation.apply(&mut request);
     let call = |id| client.undrain_peer(UndrainPeerRequest { id, ..request.clone() });
-    let id = match args.which.selection() {
+    let id = match args.selector.selection() {
         // Each undrain is complete when its response arrives, so there is nothing to wait for.
         Selection::Several(selector) => {
-            which::each(app, &client, &selector, &args.mutation, "undrained", call).await?;
+            selection::each(app, &client, &selector, &args.mutation, "undrained", call).await?;
             if !args.mutation.dry_run && !app.format().is_machine() {
                 explain_refill(app, &client, "shards stay with the peers that took them").await;
             }

@@ -13,7 +13,7 @@ use crate::{
     app::App,
     destination::{Content, Destination},
     failure::Failure,
-    listing::{self, Followed},
+    listing::{self, VisitedCursors},
     mutation::MutationArgs,
     output::{Format, clean, count, json},
 };
@@ -84,7 +84,7 @@ async fn list(app: &mut App<'_>, args: &Args) -> Result<(), Failure> {
 async fn export(app: &mut App<'_>, args: &Args, path: &Path) -> Result<(), Failure> {
     let client = app.client()?;
     let mut file = Destination::open(app, path, args.force, Content::Text).await?;
-    let (mut followed, mut next, mut revisions) = (Followed::default(), Some(String::new()), 0);
+    let (mut followed, mut next, mut revisions) = (VisitedCursors::default(), Some(String::new()), 0);
     while let Some(cursor) = next {
         let page = client.list_tail(args.request(listing::PAGE_MAX, cursor)).await;
         let page = page.map_err(|error| error.with_detail(file.unfinished()))?.message;

@@ -2,7 +2,7 @@
 
 use proto::v1::{DisableShardRequest, GetNamespaceRequest, shard::Status};
 
-use super::which::{self, Transition, Args, Selection};
+use super::selection::{self, Transition, Args, Selection};
 use crate::{
     app::App,
     failure::Failure,
@@ -11,7 +11,7 @@ use crate::{
 };
 
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
-    let selection = args.which.selection()?;
+    let selection = args.selector.selection()?;
     let sure = args.mutation.yes || args.mutation.dry_run;
     let question = question(app, &selection, !sure).await?;
     prompt::confirm(app, sure, &question).await?;
@@ -20,7 +20,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         from: None,
         to: Status::Disabled,
     };
-    which::ask!(app, selection, args.mutation, transition, DisableShardRequest, disable_shard)
+    selection::ask!(app, selection, args.mutation, transition, DisableShardRequest, disable_shard)
 }
 
 /// Returns the prompt. It includes the number of shards only if it will be shown at a terminal.

@@ -3,7 +3,7 @@
 use api_client::Client;
 use proto::v1::{GetShardRequest, ListShardHistoryRequest, Shard, shard::Status};
 
-use super::which::{self, Id};
+use super::selection::{self, Id};
 use crate::{
     app::App,
     failure::Failure,
@@ -18,7 +18,7 @@ const CHANGES: u32 = 20;
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The shard, such as orders/12
-    #[arg(value_name = "NAMESPACE/NUMBER", value_parser = which::id)]
+    #[arg(value_name = "NAMESPACE/NUMBER", value_parser = selection::id)]
     shard: Id,
     /// Show the shard as of this revision
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]

@@ -2,7 +2,7 @@
 
 use proto::v1::ListShardHistoryRequest;
 
-use super::which::{self, Id};
+use super::selection::{self, Id};
 use crate::{
     app::App,
     failure::Failure,
@@ -14,7 +14,7 @@ use crate::{
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The shard, such as orders/12
-    #[arg(value_name = "NAMESPACE/NUMBER", value_parser = which::id)]
+    #[arg(value_name = "NAMESPACE/NUMBER", value_parser = selection::id)]
     shard: Id,
     #[command(flatten)]
     page: listing::Page,

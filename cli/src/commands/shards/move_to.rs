@@ -14,7 +14,7 @@ use proto::v1::{
 };
 use tokio::time::Instant;
 
-use super::which::{self, Id};
+use super::selection::{self, Id};
 use crate::{
     app::App,
     failure::Failure,
@@ -29,7 +29,7 @@ use crate::{
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The shard, such as orders/12
-    #[arg(value_name = "NAMESPACE/NUMBER", value_parser = which::id)]
+    #[arg(value_name = "NAMESPACE/NUMBER", value_parser = selection::id)]
     shard: Id,
     /// The new owner
     #[arg(long, value_name = "PEER", value_parser = values::id)]

@@ -2,7 +2,7 @@
 
 use proto::v1::{ResumeShardRequest, shard::Status};
 
-use super::which::{self, Transition, Args};
+use super::selection::{self, Transition, Args};
 use crate::{app::App, failure::Failure};
 
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
@@ -11,9 +11,9 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         from: Some(Status::Paused),
         to: Status::Active,
     };
-    which::ask!(
+    selection::ask!(
         app,
-        args.which.selection()?,
+        args.selector.selection()?,
         args.mutation,
         transition,
         ResumeShardRequest,

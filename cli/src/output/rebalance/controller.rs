@@ -4,7 +4,7 @@ use proto::v1::{RebalancePlan, Rebalancer, RebalancerExplanation, rebalancer::Ou
 
 use super::{cut, guardrails, loads, progress, sections};
 use crate::output::{
-    Look, clean, count, style,
+    DisplayOptions, clean, count, style,
     table::{self, Text},
     time::shown,
 };
@@ -22,7 +22,7 @@ fn state(state: &str) -> Text {
 }
 
 /// Returns the controller's state, the progress of its `plan`, the peers outside their band, and the guardrails.
-pub fn status(rebalancer: &Rebalancer, plan: Option<&RebalancePlan>, look: Look) -> String {
+pub fn status(rebalancer: &Rebalancer, plan: Option<&RebalancePlan>, look: DisplayOptions) -> String {
     let plan = match plan {
         Some(plan) => format!("{} {}", plan.id, progress::summary(plan, look)),
         None => rebalancer.plan.clone(),
@@ -53,7 +53,7 @@ pub fn status(rebalancer: &Rebalancer, plan: Option<&RebalancePlan>, look: Look)
     ])
 }
 
-fn outliers(rebalancer: &Rebalancer, look: Look) -> String {
+fn outliers(rebalancer: &Rebalancer, look: DisplayOptions) -> String {
     let mut outliers: Vec<&Outlier> = rebalancer.outside.iter().collect();
     if outliers.is_empty() {
         return String::new();
@@ -79,7 +79,7 @@ fn outliers(rebalancer: &Rebalancer, look: Look) -> String {
 }
 
 /// Returns the explanation: the summary and the guardrails first, then the figures behind them.
-pub fn explanation(explanation: &RebalancerExplanation, look: Look) -> String {
+pub fn explanation(explanation: &RebalancerExplanation, look: DisplayOptions) -> String {
     let scorers = explanation
         .scorers
         .iter()

@@ -9,14 +9,14 @@ use proto::v1::{
 
 use super::{guardrails, progress};
 use crate::output::{
-    Look, clean, count,
+    DisplayOptions, clean, count,
     time::{clock, rfc3339},
 };
 
 /// The most peers, and the most guardrail hits, that one change lists, unless the format is `wide`.
 const LISTED_MAX: usize = 5;
 
-fn line(at: Option<&Timestamp>, text: &str, look: Look) -> String {
+fn line(at: Option<&Timestamp>, text: &str, look: DisplayOptions) -> String {
     let at = match at {
         None => "initially".to_owned(),
         Some(_) if look.wide => rfc3339(at),
@@ -26,7 +26,7 @@ fn line(at: Option<&Timestamp>, text: &str, look: Look) -> String {
 }
 
 /// Returns the line for a new version of a plan. Empty if it is no milestone and the format is not `wide`.
-pub fn plan(before: Option<&RebalancePlan>, after: &RebalancePlan, look: Look) -> String {
+pub fn plan(before: Option<&RebalancePlan>, after: &RebalancePlan, look: DisplayOptions) -> String {
     if !look.wide && before.is_some_and(|before| !progress::is_milestone(before, after)) {
         return String::new();
     }
@@ -42,7 +42,7 @@ pub struct EventLog {
 
 impl EventLog {
     /// Returns the lines for the next message.
-    pub fn lines(&mut self, message: &WatchMessage, look: Look) -> String {
+    pub fn lines(&mut self, message: &WatchMessage, look: DisplayOptions) -> String {
         let lines = message_lines(message, look);
         self.has_lines |= !lines.is_empty();
         match &message.message {
@@ -54,7 +54,7 @@ impl EventLog {
 }
 
 /// Returns the lines for a message of a watch. Plans that ended before the watch began are left out.
-fn message_lines(message: &WatchMessage, look: Look) -> String {
+fn message_lines(message: &WatchMessage, look: DisplayOptions) -> String {
     match &message.message {
         Some(Message::Snapshot(snapshot)) => {
             let lines = snapshot.items.iter().map(|item| match &item.record {
@@ -90,13 +90,13 @@ fn side(record: &Option<audit_record::Record>) -> Option<&Record> {
     record.as_ref()?.record.as_ref()
 }
 
-fn controller(at: Option<&Timestamp>, before: Option<&Rebalancer>, after: &Rebalancer, look: Look) -> String {
+fn controller(at: Option<&Timestamp>, before: Option<&Rebalancer>, after: &Rebalancer, look: DisplayOptions) -> String {
     let changes = controller_changes(before, after, look);
     changes.iter().map(|change| line(at, change, look)).collect()
 }
 
 /// Describes a change of the controller's record: its state, the peers outside their band, and guardrail hits.
-pub fn controller_changes(before: Option<&Rebalancer>, after: &Rebalancer, look: Look) -> Vec<String> {
+pub fn controller_changes(before: Option<&Rebalancer>, after: &Rebalancer, look: DisplayOptions) -> Vec<String> {
     let mut changes = match before {
         None => vec![format!("state {}", after.state)],
         Some(before) if before.state != after.state => vec![format!("state {} -> {}", before.state, after.state)],

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use proto::v1::Guardrail;
 
 use crate::output::{
-    Look, clean, style,
+    DisplayOptions, clean, style,
     time::{clock, relative},
 };
 
@@ -13,7 +13,7 @@ use crate::output::{
 const HITS_MAX: usize = 3;
 
 /// Returns the rule, its cause, its figures and its retry time on one line.
-pub fn line(guardrail: &Guardrail, look: Look) -> String {
+pub fn line(guardrail: &Guardrail, look: DisplayOptions) -> String {
     format!(
         "{}: {} ({})",
         guardrail.rule,
@@ -22,7 +22,7 @@ pub fn line(guardrail: &Guardrail, look: Look) -> String {
     )
 }
 
-fn figures(guardrail: &Guardrail, look: Look) -> String {
+fn figures(guardrail: &Guardrail, look: DisplayOptions) -> String {
     let peer = match guardrail.detail.contains(&guardrail.peer) {
         true => String::new(),
         false => format!("peer {}, ", guardrail.peer),
@@ -40,7 +40,7 @@ pub fn is_same_hit(one: &Guardrail, other: &Guardrail) -> bool {
 }
 
 /// Lists guardrails under a title, grouped by rule, with their hints. Empty if there are none.
-pub fn section(title: &str, guardrails: &[Guardrail], look: Look) -> String {
+pub fn section(title: &str, guardrails: &[Guardrail], look: DisplayOptions) -> String {
     if guardrails.is_empty() {
         return String::new();
     }

@@ -6,17 +6,17 @@ use proto::v1::PeerLoad;
 
 use super::cut;
 use crate::output::{
-    Look, count,
+    DisplayOptions, count,
     table::{self, Text},
 };
 
 /// Returns a table of the peers' present load.
-pub fn present(peers: &[PeerLoad], look: Look) -> String {
+pub fn present(peers: &[PeerLoad], look: DisplayOptions) -> String {
     rows(peers.iter().map(|peer| (peer, peer)).collect(), look)
 }
 
 /// Returns a table of the peers' load before a plan and as predicted after it.
-pub fn predicted(before: &[PeerLoad], after: &[PeerLoad], look: Look) -> String {
+pub fn predicted(before: &[PeerLoad], after: &[PeerLoad], look: DisplayOptions) -> String {
     let (Some(range_before), Some(range_after)) = (range(before), range(after)) else {
         return String::new();
     };
@@ -48,7 +48,7 @@ fn range<'a>(peers: impl IntoIterator<Item = &'a PeerLoad>) -> Option<String> {
 }
 
 /// Lists the peers that are farthest from their share, fullest first.
-fn rows(mut pairs: Vec<(&PeerLoad, &PeerLoad)>, look: Look) -> String {
+fn rows(mut pairs: Vec<(&PeerLoad, &PeerLoad)>, look: DisplayOptions) -> String {
     if pairs.is_empty() {
         return String::new();
     }

@@ -9,13 +9,13 @@ use proto::v1::{
 
 use super::cut;
 use crate::output::{
-    Look, style,
+    DisplayOptions, style,
     table::{self, Text},
     word,
 };
 
 /// Lists the selected moves in order of execution. If not all fit, it keeps those that need attention.
-pub fn table(plan: &RebalancePlan, select: impl Fn(&Move) -> bool, look: Look) -> String {
+pub fn table(plan: &RebalancePlan, select: impl Fn(&Move) -> bool, look: DisplayOptions) -> String {
     let mut moves: Vec<(usize, &Move)> = (1..).zip(&plan.moves).filter(|(_, planned)| select(planned)).collect();
     if moves.is_empty() {
         return String::new();
@@ -54,7 +54,7 @@ fn priority(plan: rebalance_plan::State, state: State) -> u8 {
     }
 }
 
-fn row(number: usize, planned: &Move, look: Look) -> Vec<Text> {
+fn row(number: usize, planned: &Move, look: DisplayOptions) -> Vec<Text> {
     let state = Text::from(word(planned.state().as_str_name()));
     vec![
         number.into(),

@@ -7,7 +7,7 @@ use proto::v1::{
 
 use super::{ROWS_MAX, guardrails, loads, moves, progress, sections};
 use crate::output::{
-    Look, Show, clean, list,
+    DisplayOptions, Show, clean, list,
     table::{self, Text},
     time::shown,
     word,
@@ -36,7 +36,7 @@ impl Show for RebalancePlan {
         header
     }
 
-    fn row(&self, look: Look) -> Vec<Text> {
+    fn row(&self, look: DisplayOptions) -> Vec<Text> {
         let moves = self.progress.unwrap_or_default();
         let mut row = vec![
             Text::new(&self.id),
@@ -59,7 +59,7 @@ impl Show for RebalancePlan {
         row
     }
 
-    fn details(&self, look: Look) -> Vec<(&'static str, Text)> {
+    fn details(&self, look: DisplayOptions) -> Vec<(&'static str, Text)> {
         let time = |time: Option<prost_types::Timestamp>| Text::from(shown(time.as_ref(), look));
         let mut lines = vec![
             ("plan", Text::new(&self.id)),
@@ -95,7 +95,7 @@ impl Show for RebalancePlan {
 }
 
 /// Returns the plan's details, followed by its [`body`].
-pub fn full(plan: &RebalancePlan, look: Look) -> String {
+pub fn full(plan: &RebalancePlan, look: DisplayOptions) -> String {
     let throttled = guardrails::section("no new move begins because of", plan.throttled.as_slice(), look);
     // Repeating `plan` with `-o wide` would make another plan, so the command is spelled out.
     let whole = match !look.wide && plan.moves.len().max(plan.before.len()) > ROWS_MAX {
@@ -114,7 +114,7 @@ pub fn full(plan: &RebalancePlan, look: Look) -> String {
 }
 
 /// Returns the plan's moves, their effect on the peers, and the guardrails that limited it.
-pub fn body(plan: &RebalancePlan, look: Look) -> String {
+pub fn body(plan: &RebalancePlan, look: DisplayOptions) -> String {
     sections([
         moves::table(plan, |_| true, look),
         loads::predicted(&plan.before, &plan.after, look),
@@ -123,7 +123,7 @@ pub fn body(plan: &RebalancePlan, look: Look) -> String {
 }
 
 /// Lists the moves that failed, and those that a completed plan skipped. Empty if there are none.
-pub fn exceptions(plan: &RebalancePlan, look: Look) -> String {
+pub fn exceptions(plan: &RebalancePlan, look: DisplayOptions) -> String {
     let is_exception = |planned: &Move| {
         planned.state() == r#move::State::Failed
             || (planned.state() == r#move::State::Skipped && plan.state() == State::Completed)

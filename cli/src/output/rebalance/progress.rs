@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use proto::v1::{RebalancePlan, rebalance_plan::State};
 
 use super::guardrails;
-use crate::output::{Look, count, style, table::Text, word};
+use crate::output::{DisplayOptions, count, style, table::Text, word};
 
 /// Returns the plan's state. An executing plan that begins no moves reads `paused` or `throttled`.
 pub fn state(plan: &RebalancePlan) -> Text {
@@ -53,7 +53,7 @@ pub fn tally(plan: &RebalancePlan) -> String {
 }
 
 /// Returns the state, followed by the approvals, the progress or the outcome.
-pub fn summary(plan: &RebalancePlan, look: Look) -> String {
+pub fn summary(plan: &RebalancePlan, look: DisplayOptions) -> String {
     let state = state(plan).paint(false);
     match plan.state() {
         State::Pending => {

@@ -6,10 +6,10 @@ use proto::v1::{
     preview::{Check, check::Verdict},
 };
 
-use crate::output::{Look, clean, style};
+use crate::output::{DisplayOptions, clean, style};
 
 /// Lays out the checks, the loss and the notes, each behind its label.
-pub fn findings(preview: &Preview, look: Look) -> String {
+pub fn findings(preview: &Preview, look: DisplayOptions) -> String {
     let line = |label: &str, paint, text: &str| {
         format!("{}  {text}\n", style::paint(look.colour, paint, &format!("{label:<4}")))
     };

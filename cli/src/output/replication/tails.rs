@@ -3,7 +3,7 @@
 use proto::v1::{ClusterTrailEntry, ImportTailResponse, TailEntry};
 
 use crate::output::{
-    Look, Show, clean,
+    DisplayOptions, Show, clean,
     table::{self, Text},
     time,
 };
@@ -29,7 +29,7 @@ impl Show for TailEntry {
         header
     }
 
-    fn row(&self, look: Look) -> Vec<Text> {
+    fn row(&self, look: DisplayOptions) -> Vec<Text> {
         let mut row = vec![
             Text::new(&self.cluster),
             self.revision.into(),
@@ -41,7 +41,7 @@ impl Show for TailEntry {
         row
     }
 
-    fn details(&self, look: Look) -> Vec<(&'static str, Text)> {
+    fn details(&self, look: DisplayOptions) -> Vec<(&'static str, Text)> {
         Self::header(look.wide).into_iter().zip(self.row(look)).collect()
     }
 }
@@ -55,19 +55,19 @@ impl Show for ClusterTrailEntry {
         vec!["sequence", "time", "actor", "action", "target", "ticket", "reason"]
     }
 
-    fn row(&self, look: Look) -> Vec<Text> {
+    fn row(&self, look: DisplayOptions) -> Vec<Text> {
         let mut row = vec![self.sequence.into(), time::shown(self.time.as_ref(), look).into()];
         row.extend([&self.actor, &self.action, &self.target, &self.ticket, &self.reason].map(Text::from));
         row
     }
 
-    fn details(&self, look: Look) -> Vec<(&'static str, Text)> {
+    fn details(&self, look: DisplayOptions) -> Vec<(&'static str, Text)> {
         Self::header(look.wide).into_iter().zip(self.row(look)).collect()
     }
 }
 
 /// Lays out the result of an import: the totals, then the writes to redo by hand. The wide format lists all writes.
-pub fn imported(result: &ImportTailResponse, dry_run: bool, look: Look) -> String {
+pub fn imported(result: &ImportTailResponse, dry_run: bool, look: DisplayOptions) -> String {
     let total = |kind: &str| result.items.iter().filter(|item| item.result == kind).count();
     let state = match (dry_run, result.finished) {
         (true, _) => "would be imported (dry run, nothing was changed)",

@@ -102,7 +102,7 @@ impl Proposer {
     /// Withholds the acknowledgement if the right to serve ended before the commit: another cluster may be active by now.
     fn leave_gate(&self, gate: Option<u64>, committed: Committed) -> Result<Committed, Error> {
         if let Some(raft_term) = gate
-            && !matches!(committed.answer, ApplyOutcome::Refused(_))
+            && !matches!(committed.outcome, ApplyOutcome::Refused(_))
             && self.lease.check(self.publisher.view().state(), raft_term).is_err()
         {
             return Err(unknown(
@@ -131,7 +131,7 @@ impl Proposer {
     fn refuse(&self, rejection: Rejection) -> Committed {
         Committed {
             log_index: self.publisher.view().applied_index().unwrap_or_default(),
-            answer: ApplyOutcome::Refused(rejection),
+            outcome: ApplyOutcome::Refused(rejection),
         }
     }
 }

@@ -160,9 +160,9 @@ async fn join_retry_succeeds_after_leader_died_between_admission_and_membership(
     };
     let admitted = first.propose_cluster(admit, soon()).await.unwrap();
     assert!(
-        matches!(admitted.answer, ApplyOutcome::Cluster(Outcome::Applied)),
+        matches!(admitted.outcome, ApplyOutcome::Cluster(Outcome::Applied)),
         "{:?}",
-        admitted.answer
+        admitted.outcome
     );
     stop(&first).await;
 

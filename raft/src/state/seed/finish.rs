@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use statemachine::rows::{Table as StateTable, history_key, index_revision};
-use statemachine::seed::{self, Outcome, Progress, Refused, Switched, TAILS_MAX, Tail};
+use statemachine::seed::{self, Outcome, Progress, Refused, SeedSummary, TAILS_MAX, Tail};
 use statemachine::{LoadError, Loader, MeshState, RECENT_MAX, Revision};
 
 use super::StepError;
@@ -53,7 +53,7 @@ impl Applier {
         if let Some(evicted) = &evicted {
             tracing::warn!(tail = %evicted.id, units = evicted.units(), limit = TAILS_MAX, "oldest tail evicted");
         }
-        Ok(Outcome::Switched(Box::new(Switched {
+        Ok(Outcome::Switched(Box::new(SeedSummary {
             position,
             tail,
             evicted,

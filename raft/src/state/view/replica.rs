@@ -37,7 +37,7 @@ impl View {
             return Ok(Vec::new());
         }
         let units = self.inner.history.raw_units(first..=last, units_max, bytes_max);
-        self.whole_from(first)?;
+        self.check_not_compacted(first)?;
         units.map_err(failed)
     }
 

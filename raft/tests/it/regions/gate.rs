@@ -60,7 +60,7 @@ async fn assert_refused(leader: &Handle, followers: &[Handle], expected: Inactiv
         leader.propose(register(999), soon()).await,
         leader.propose_batch(registrations(998..999), soon()).await,
     ] {
-        match committed.unwrap().answer {
+        match committed.unwrap().outcome {
             ApplyOutcome::Refused(rejection) => rejections.push(rejection),
             other => panic!("not refused: {other:?}"),
         }

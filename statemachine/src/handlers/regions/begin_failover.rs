@@ -98,7 +98,7 @@ impl Handler for BeginFailover {
             to: self.to.clone(),
             step: FailoverStep::Preflight,
         });
-        Ok(drain_peer::make_room(view, 1)
+        Ok(drain_peer::prune_operations(view, 1)
             .event(Event::OperationStarted(operation.id.clone()))
             .put(Record::Operation(operation.into()))
             .and(put_topology(view, topology)))

@@ -423,7 +423,7 @@ impl Simulation {
             self.leader.reports.insert(id, heard);
         }
         let known = ReplicatedHealth::all(&self.world.state.mesh);
-        let seen = self.leader.table.judge(now_ms, known).seen;
+        let seen = self.leader.table.evaluate(now_ms, known).seen;
         if !seen.is_empty() {
             self.commit(ObservePeers { seen }.into()).unwrap();
         }

@@ -10,8 +10,8 @@ use statemachine::{
 use super::*;
 use crate::shards::{end, move_to, shard};
 
-fn judge(world: &mut World, table: &mut Table) {
-    let seen = table.judge(world.now_ms, ReplicatedHealth::all(&world.state.mesh)).seen;
+fn evaluate(world: &mut World, table: &mut Table) {
+    let seen = table.evaluate(world.now_ms, ReplicatedHealth::all(&world.state.mesh)).seen;
     let count = seen.len();
     assert_eq!(
         run(world, ObservePeers { seen }),
@@ -88,7 +88,7 @@ fn joiner_without_heartbeats_of_its_own_dies() {
         assert_eq!(peer(world, 0).health, Health::Unknown);
         world.now_ms += 1_000;
         table.beat(&peer_id(0), old, world.now_ms, Report::default());
-        judge(world, table);
+        evaluate(world, table);
     }
     assert_eq!(peer(world, 0).health, Health::Dead);
     table.beat(&peer_id(0), ReplicatedHealth::of(peer(world, 0)), world.now_ms, Report::default());
@@ -124,7 +124,7 @@ proptest! {
                     let expired_since_ms = table.lease_expired(&id, known, now_ms).then_some(known.since_ms);
                     _ = world.run(JoinPeer { expired_since_ms, ..join(0, process) }.into());
                 }
-                7..12 => judge(world, &mut table),
+                7..12 => evaluate(world, &mut table),
                 _ if accepts(world, 0, process) => {
                     prop_assert!(lease_end_ms[other] <= now_ms);
                     let lease_ms = table.beat(&id, known, now_ms, Report::default());

@@ -59,7 +59,7 @@ fn rejected(world: &World, command: impl Into<Command>) -> &'static str {
 #[track_caller]
 fn refused(world: &World, command: impl Into<Command>) -> Rejection {
     let (mut after, proposal) = (world.clone(), world.proposal(command.into()));
-    let preview = statemachine::preview(&world.state, &proposal).answer;
+    let preview = statemachine::preview(&world.state, &proposal).outcome;
     let (ApplyOutcome::Refused(shown), ApplyOutcome::Refused(rejection)) = (preview, after.apply(&Entry::Command(proposal.into())))
     else {
         panic!("the command took a revision");

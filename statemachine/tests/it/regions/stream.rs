@@ -48,7 +48,7 @@ fn replay_is_recognised_across_timelines_but_a_cut_tail_is_not() {
     assert_eq!(
         answers
             .iter()
-            .filter(|answer| matches!(answer, ApplyOutcome::AlreadyHere))
+            .filter(|answer| matches!(answer, ApplyOutcome::AlreadyApplied))
             .count() as u64,
         fork.0
     );

@@ -62,7 +62,7 @@ fn trail() -> Vec<AuditRecord> {
             conditions: Conditions::default(),
             command,
         };
-        let recorded = match statemachine::apply(&mut state, &Entry::Command(Box::new(proposal))).answer {
+        let recorded = match statemachine::apply(&mut state, &Entry::Command(Box::new(proposal))).outcome {
             ApplyOutcome::Recorded(recorded) => recorded,
             other => panic!("{other:?}"),
         };

@@ -87,7 +87,7 @@ async fn commit(world: &World, command: impl Into<Command>) {
         conditions: Default::default(),
         command: command.into(),
     };
-    let answer = world.leader().handle.propose(request, soon()).await.unwrap().answer;
+    let answer = world.leader().handle.propose(request, soon()).await.unwrap().outcome;
     let statemachine::ApplyOutcome::Recorded(recorded) = &answer else {
         panic!("{answer:?}")
     };

@@ -12,7 +12,7 @@ use crate::{
     listing,
     mutation::MutationArgs,
     output::{
-        Look, clean,
+        DisplayOptions, clean,
         rebalance::{self, progress},
     },
     preview,
@@ -20,7 +20,7 @@ use crate::{
 
 /// Shows a plan on standard error, where the question about it follows.
 pub fn for_prompt(app: &mut App<'_>, plan: &RebalancePlan) {
-    let look = Look {
+    let look = DisplayOptions {
         colour: app.streams.err_colour,
         ..app.look()
     };

@@ -18,12 +18,12 @@ const JUMP_MS: i64 = 600_000;
 
 /// Raises and clears this node's own alarms.
 #[derive(Default)]
-pub(crate) struct Standing {
+pub(crate) struct LocalAlarms {
     /// The last offset of the wall clock from the monotonic clock, in ms.
     ahead_ms: Option<i64>,
 }
 
-impl Standing {
+impl LocalAlarms {
     /// Raises `CLOCK` if the wall clock has jumped away from mesh time. The leader clears it once it measures a correct
     /// clock.
     async fn check_clock(&mut self, node: &Node) -> Result<(), Error> {
@@ -52,7 +52,7 @@ fn jumped_away(jump_ms: i64, wall_ms: u64, mesh_ms: u64) -> bool {
     jump_ms.saturating_abs() > JUMP_MS && wall_ms.abs_diff(mesh_ms) > before_ms.abs_diff(mesh_ms)
 }
 
-impl Controller for Standing {
+impl Controller for LocalAlarms {
     fn name(&self) -> &'static str {
         "standing"
     }

@@ -73,7 +73,7 @@ pub struct ShardSelector {
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    pub which: ShardSelector,
+    pub selector: ShardSelector,
     #[command(flatten)]
     pub mutation: MutationArgs,
 }
@@ -288,7 +288,7 @@ macro_rules! ask {
     ($app:expr, $selection:expr, $mutation:expr, $transition:expr, $request:ident, $call:ident) => {{
         let mut request = $request::default();
         $mutation.apply(&mut request);
-        let call = move |client: api_client::Client, id: which::Id| {
+        let call = move |client: api_client::Client, id: selection::Id| {
             let request = $request {
                 namespace: id.namespace,
                 shard: id.shard,
@@ -296,7 +296,7 @@ macro_rules! ask {
             };
             async move { client.$call(request).await }
         };
-        which::change($app, $selection, &$mutation, $transition, call).await
+        selection::change($app, $selection, &$mutation, $transition, call).await
     }};
 }
 pub(super) use ask;

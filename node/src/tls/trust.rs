@@ -25,7 +25,7 @@ pub(super) enum Side {
 
 /// The standings of all open connections. The listeners' connection limits bound its size.
 #[derive(Default)]
-pub(super) struct Standings(Mutex<Connections>);
+pub(super) struct TrustedConnections(Mutex<Connections>);
 
 #[derive(Default)]
 struct Connections {
@@ -40,7 +40,7 @@ struct Entry {
     withdraw: IdentityRevoker,
 }
 
-impl Standings {
+impl TrustedConnections {
     fn kept(&self) -> MutexGuard<'_, Connections> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -127,7 +127,7 @@ mod tests {
         };
         let leaf = issue::issue(&ca, &who, &[], 5).unwrap().certificate;
         let chain = [CertificateDer::from_pem_slice(leaf.as_bytes()).unwrap()];
-        let standings = Standings::default();
+        let standings = TrustedConnections::default();
         let kept = standings.admit(Side::Accepted, &chain).unwrap();
         assert_eq!(kept.uri, "spiffe://m/client/ops");
         assert!(kept.not_after_s.is_some());
