@@ -1,5 +1,6 @@
 //! Clusters inside one process, on simulated disks and streams in memory, for tests.
 
+mod hooks;
 mod suite;
 mod wire;
 
@@ -20,6 +21,7 @@ use crate::engine::{Engine, Store};
 use crate::env::{BoxStream, Clock, ConnInfo, Dial, Listen, PeerIdentity, Target};
 use crate::{Boot, Config, Endpoint, Fatal, Handle, Identity, Safeguard, start};
 
+pub use hooks::{WriteHooks, with_write_hooks};
 pub use suite::storage_suite;
 use wire::{Conditions, Wires};
 

@@ -1,14 +1,10 @@
 //! Tests with a fake service manager, an in-memory node, and a disk that can hang.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-use std::ops::ControlFlow;
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Condvar, Mutex};
 
-use bytes::Bytes;
-use raft::engine::{Batch, Durability, Engine, EngineError, KeyRange, Row, Table, Visit};
-use raft::testing::{Disks, Engines, Network, config, endpoint, start_node};
+use raft::testing::{Disks, Engines, Network, WriteHooks, config, endpoint, start_node, with_write_hooks};
 use statemachine::{InitMesh, NodeId, Origin, Request, TimelineId};
 use tokio::time::Instant;
 
@@ -17,56 +13,27 @@ use super::*;
 /// The manager's watchdog timeout.
 const WATCHDOG: Duration = Duration::from_millis(300);
 
-/// An engine whose writes block while its gate is shut, like a hung disk.
-struct Gated {
-    engine: Arc<dyn Engine>,
+/// Blocks writes while it is shut, like a hung disk.
+#[derive(Default)]
+struct WriteGate {
     shut: Mutex<bool>,
     opened: Condvar,
     /// True once a write has blocked.
     stuck: AtomicBool,
 }
 
-impl Gated {
+impl WriteGate {
     fn shut(&self, shut: bool) {
         *self.shut.lock().unwrap() = shut;
         self.opened.notify_all();
     }
 }
 
-impl Engine for Gated {
-    fn write(&self, batch: Batch, durability: Durability) -> Result<(), EngineError> {
+impl WriteHooks for WriteGate {
+    fn before_write(&self) {
         let gate = self.shut.lock().unwrap();
         self.stuck.fetch_or(*gate, Ordering::Relaxed);
         drop(self.opened.wait_while(gate, |shut| *shut).unwrap());
-        self.engine.write(batch, durability)
-    }
-
-    fn delete_range(&self, table: Table, from: &[u8], to: &[u8]) -> Result<(), EngineError> {
-        self.engine.delete_range(table, from, to)
-    }
-
-    fn flush(&self) -> Result<(), EngineError> {
-        self.engine.flush()
-    }
-
-    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        self.engine.get(table, key)
-    }
-
-    fn scan(&self, table: Table, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Row>, EngineError> {
-        self.engine.scan(table, from, to, limit)
-    }
-
-    fn last(&self, table: Table, from: &[u8], to: &[u8]) -> Result<Option<Row>, EngineError> {
-        self.engine.last(table, from, to)
-    }
-
-    fn export(&self, ranges: &[KeyRange], visit: &mut dyn FnMut(Visit) -> ControlFlow<()>) -> Result<(), EngineError> {
-        self.engine.export(ranges, visit)
-    }
-
-    fn checkpoint(&self, to: &Path) -> Result<(), EngineError> {
-        self.engine.checkpoint(to)
     }
 }
 
@@ -131,15 +98,10 @@ fn begin() -> Request {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_watchdog_is_fed_while_entries_are_applied_and_not_while_apply_is_stuck() {
     let disks = Disks::default().open();
-    let gate = Arc::new(Gated {
-        engine: disks.state,
-        shut: Mutex::new(false),
-        opened: Condvar::new(),
-        stuck: AtomicBool::new(false),
-    });
+    let gate = Arc::new(WriteGate::default());
     let engines = Engines {
         log: disks.log,
-        state: gate.clone(),
+        state: with_write_hooks(disks.state, gate.clone()),
     };
     let handle = start_node(&Network::default(), 1, engines, config()).await.unwrap();
     let (listening, manager) = FakeManager::start();

@@ -1,15 +1,11 @@
 //! The shortcuts of the write path: group commit, the delayed commit mark, and applying without a thread switch.
 
-use std::ops::ControlFlow;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::future::join_all;
-use meshkit_raft::engine::{Batch, Durability, Engine, EngineError, KeyRange, Row, Table, Visit};
-use meshkit_raft::testing::{self, Disks, Engines, Network};
+use meshkit_raft::testing::{self, Disks, Engines, Network, WriteHooks};
 use meshkit_raft::{Config, Handle, Threads};
 use statemachine::{CordonPeer, NodeId, Outcome, Revision};
 use tokio::time::{Instant, sleep};
@@ -78,69 +74,30 @@ async fn idle_node_that_is_killed_shows_its_last_write_without_a_quorum() {
     assert!(alone.unwrap().view().state().mesh.peer(&peer(0)).is_some());
 }
 
-/// A state store with `try_write`, which refuses while `is_stalled` is set.
-struct Stalling {
-    engine: Arc<dyn Engine>,
+/// Refuses `try_write` while `is_stalled` is set, and counts both results.
+#[derive(Default)]
+struct WriteStall {
     is_stalled: AtomicBool,
     accepted: AtomicU64,
     refused: AtomicU64,
 }
 
-impl Engine for Stalling {
-    fn try_write(&self, batch: Batch) -> Result<bool, EngineError> {
-        if self.is_stalled.load(Relaxed) {
-            self.refused.fetch_add(1, Relaxed);
-            return Ok(false);
-        }
-        self.accepted.fetch_add(1, Relaxed);
-        self.write(batch, Durability::Unlogged).map(|()| true)
-    }
-
-    fn write(&self, batch: Batch, durability: Durability) -> Result<(), EngineError> {
-        self.engine.write(batch, durability)
-    }
-
-    fn delete_range(&self, table: Table, from: &[u8], to: &[u8]) -> Result<(), EngineError> {
-        self.engine.delete_range(table, from, to)
-    }
-
-    fn flush(&self) -> Result<(), EngineError> {
-        self.engine.flush()
-    }
-
-    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        self.engine.get(table, key)
-    }
-
-    fn scan(&self, table: Table, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Row>, EngineError> {
-        self.engine.scan(table, from, to, limit)
-    }
-
-    fn last(&self, table: Table, from: &[u8], to: &[u8]) -> Result<Option<Row>, EngineError> {
-        self.engine.last(table, from, to)
-    }
-
-    fn export(&self, ranges: &[KeyRange], visit: &mut dyn FnMut(Visit) -> ControlFlow<()>) -> Result<(), EngineError> {
-        self.engine.export(ranges, visit)
-    }
-
-    fn checkpoint(&self, to: &Path) -> Result<(), EngineError> {
-        self.engine.checkpoint(to)
+impl WriteHooks for WriteStall {
+    fn accept_try_write(&self) -> bool {
+        let is_stalled = self.is_stalled.load(Relaxed);
+        let counter = if is_stalled { &self.refused } else { &self.accepted };
+        counter.fetch_add(1, Relaxed);
+        !is_stalled
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn quick_and_other_commands_are_applied_once_whether_or_not_the_store_stalls() {
     let disks = Disks::default();
-    let store = Arc::new(Stalling {
-        engine: disks.state.open(),
-        is_stalled: AtomicBool::new(false),
-        accepted: AtomicU64::new(0),
-        refused: AtomicU64::new(0),
-    });
+    let stall = Arc::new(WriteStall::default());
     let engines = Engines {
         log: disks.log.open(),
-        state: store.clone(),
+        state: testing::with_write_hooks(disks.state.open(), stall.clone()),
     };
     let node = testing::start_node(&Network::default(), 1, engines, testing::config()).await;
     let node = node.unwrap();
@@ -152,7 +109,7 @@ async fn quick_and_other_commands_are_applied_once_whether_or_not_the_store_stal
     let mut units = node.units();
 
     for round in 0..20 {
-        store.is_stalled.store(round % 2 == 1, Relaxed);
+        stall.is_stalled.store(round % 2 == 1, Relaxed);
         let (first, second) = (2 * round, 2 * round + 1);
         let cordon = request(CordonPeer { id: peer(first) }.into());
         let requests = [register(first), cordon, register(second)];
@@ -161,7 +118,7 @@ async fn quick_and_other_commands_are_applied_once_whether_or_not_the_store_stal
             assert!(matches!(unit.outcome, Outcome::Applied { .. }), "{unit:?}");
         }
     }
-    assert!(store.accepted.load(Relaxed) > 0 && store.refused.load(Relaxed) > 0);
+    assert!(stall.accepted.load(Relaxed) > 0 && stall.refused.load(Relaxed) > 0);
     for revision in (2..=61).map(Revision) {
         let published = units.try_recv().unwrap();
         assert_eq!(published.unit.position.revision, revision);
