@@ -77,3 +77,6 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for CopySmallBodies<S> {
         Pin::new(&mut self.stream).poll_shutdown(cx)
     }
 }
+
+#[cfg(test)]
+mod tests;
