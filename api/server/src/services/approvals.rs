@@ -34,12 +34,12 @@ impl ApprovalService for Api {
         &self,
         request: Request<v1::ListApprovalsRequest>,
     ) -> Result<Response<v1::ListApprovalsResponse>, Status> {
-        self.answer(request, |received| self.list_approvals_page(received))
+        self.serve_rpc(request, |received| self.list_approvals_page(received))
             .await
     }
 
     async fn get_approval(&self, request: Request<v1::GetApprovalRequest>) -> Result<Response<v1::Approval>, Status> {
-        self.answer(request, async |received: ServiceRequest<v1::GetApprovalRequest>| {
+        self.serve_rpc(request, async |received: ServiceRequest<v1::GetApprovalRequest>| {
             let id = approval_id(&received.message.id)?;
             let view = self.view(&received).await?;
             let mesh = &view.state().mesh;

@@ -32,14 +32,14 @@ impl AuditService for Api {
         &self,
         request: Request<v1::ListAuditRecordsRequest>,
     ) -> Result<Response<v1::ListAuditRecordsResponse>, Status> {
-        self.answer(request, |received| self.list_audit_page(received)).await
+        self.serve_rpc(request, |received| self.list_audit_page(received)).await
     }
 
     async fn list_audit_checkpoints(
         &self,
         request: Request<v1::ListAuditCheckpointsRequest>,
     ) -> Result<Response<v1::ListAuditCheckpointsResponse>, Status> {
-        self.answer(request, |received| self.list_checkpoints_page(received))
+        self.serve_rpc(request, |received| self.list_checkpoints_page(received))
             .await
     }
 }

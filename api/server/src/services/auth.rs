@@ -25,7 +25,7 @@ use crate::{
 #[tonic::async_trait]
 impl AuthService for Api {
     async fn can_i(&self, request: Request<v1::CanIRequest>) -> Result<Response<v1::CanIResponse>, Status> {
-        self.answer(request, async |received: ServiceRequest<v1::CanIRequest>| {
+        self.serve_rpc(request, async |received: ServiceRequest<v1::CanIRequest>| {
             let what = &received.message.what.trim().to_ascii_lowercase();
             let needed = Scope::parse(what).or_else(|| methods::by_action(what).map(|method| method.scope));
             let needed = needed.ok_or_else(|| {
@@ -49,7 +49,7 @@ impl AuthService for Api {
         &self,
         request: Request<v1::ListActionsRequest>,
     ) -> Result<Response<v1::ListActionsResponse>, Status> {
-        self.answer(request, async |received: ServiceRequest<v1::ListActionsRequest>| {
+        self.serve_rpc(request, async |received: ServiceRequest<v1::ListActionsRequest>| {
             let principal = &received.call.principal;
             let action = |method: &methods::Method| v1::list_actions_response::Action {
                 action: method.action.clone(),
@@ -70,11 +70,11 @@ impl AuthService for Api {
     }
 
     async fn begin_session(&self, request: Request<v1::BeginSessionRequest>) -> Result<Response<v1::Session>, Status> {
-        self.answer(request, |received| self.handle_begin_session(received)).await
+        self.serve_rpc(request, |received| self.handle_begin_session(received)).await
     }
 
     async fn get_session(&self, request: Request<v1::GetSessionRequest>) -> Result<Response<v1::Session>, Status> {
-        self.answer(request, async |received: ServiceRequest<v1::GetSessionRequest>| {
+        self.serve_rpc(request, async |received: ServiceRequest<v1::GetSessionRequest>| {
             let secret = Secret::of(&received.headers)?.ok_or_else(no_session)?;
             let principal = &received.call.principal;
             if principal.session.as_deref() != Some(secret.id().to_string().as_str()) {
@@ -91,7 +91,7 @@ impl AuthService for Api {
         &self,
         request: Request<v1::EndSessionRequest>,
     ) -> Result<Response<v1::EndSessionsResponse>, Status> {
-        self.answer(request, async |received: ServiceRequest<v1::EndSessionRequest>| {
+        self.serve_rpc(request, async |received: ServiceRequest<v1::EndSessionRequest>| {
             let principal = &received.call.principal;
             let id = principal
                 .session
@@ -113,7 +113,7 @@ impl AuthService for Api {
         &self,
         request: Request<v1::RevokeSessionsRequest>,
     ) -> Result<Response<v1::EndSessionsResponse>, Status> {
-        self.answer(request, |received| self.handle_revoke_sessions(received))
+        self.serve_rpc(request, |received| self.handle_revoke_sessions(received))
             .await
     }
 
@@ -129,7 +129,7 @@ impl AuthService for Api {
         &self,
         request: Request<v1::ListRevocationsRequest>,
     ) -> Result<Response<v1::ListRevocationsResponse>, Status> {
-        self.answer(request, |received| self.revocations(received)).await
+        self.serve_rpc(request, |received| self.revocations(received)).await
     }
 
     async fn lift_revocation(

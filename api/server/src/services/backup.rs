@@ -29,7 +29,7 @@ impl BackupService for Api {
     type SaveBackupStream = Chunks;
 
     async fn save_backup(&self, request: Request<v1::SaveBackupRequest>) -> Result<Response<Chunks>, Status> {
-        self.answer(request, |received| self.begin_backup(received)).await
+        self.serve_rpc(request, |received| self.begin_backup(received)).await
     }
 }
 

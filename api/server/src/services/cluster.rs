@@ -19,7 +19,7 @@ const OUTAGE_TIMEOUT: Duration = Duration::from_millis(300);
 #[tonic::async_trait]
 impl ClusterService for Api {
     async fn get_status(&self, request: Request<v1::GetStatusRequest>) -> Result<Response<v1::Status>, Status> {
-        self.answer(request, async |received: ServiceRequest<v1::GetStatusRequest>| {
+        self.serve_rpc(request, async |received: ServiceRequest<v1::GetStatusRequest>| {
             let mut response = self.status();
             self.add_outage(response.get_mut(), received.call.deadline).await;
             Ok(response)
@@ -31,7 +31,7 @@ impl ClusterService for Api {
         &self,
         request: Request<v1::ListMembersRequest>,
     ) -> Result<Response<v1::ListMembersResponse>, Status> {
-        self.answer(request, async |received: ServiceRequest<v1::ListMembersRequest>| {
+        self.serve_rpc(request, async |received: ServiceRequest<v1::ListMembersRequest>| {
             let view = self.view(&received).await?;
             Ok(self.members(&view))
         })
@@ -42,35 +42,35 @@ impl ClusterService for Api {
         &self,
         request: Request<v1::RemoveMemberRequest>,
     ) -> Result<Response<v1::ListMembersResponse>, Status> {
-        self.answer(request, |received| self.remove(received)).await
+        self.serve_rpc(request, |received| self.remove(received)).await
     }
 
     async fn invite_member(
         &self,
         request: Request<v1::InviteMemberRequest>,
     ) -> Result<Response<v1::Invitation>, Status> {
-        self.answer(request, |received| self.invite(received)).await
+        self.serve_rpc(request, |received| self.invite(received)).await
     }
 
     async fn add_member(
         &self,
         request: Request<v1::AddMemberRequest>,
     ) -> Result<Response<v1::ListMembersResponse>, Status> {
-        self.answer(request, |received| self.add(received)).await
+        self.serve_rpc(request, |received| self.add(received)).await
     }
 
     async fn promote_member(
         &self,
         request: Request<v1::PromoteMemberRequest>,
     ) -> Result<Response<v1::ListMembersResponse>, Status> {
-        self.answer(request, |received| self.promote(received)).await
+        self.serve_rpc(request, |received| self.promote(received)).await
     }
 
     async fn list_alarms(
         &self,
         request: Request<v1::ListAlarmsRequest>,
     ) -> Result<Response<v1::ListAlarmsResponse>, Status> {
-        self.answer(request, async |received: ServiceRequest<v1::ListAlarmsRequest>| {
+        self.serve_rpc(request, async |received: ServiceRequest<v1::ListAlarmsRequest>| {
             Ok(self.list_alarms_of(&self.view(&received).await?))
         })
         .await
@@ -80,11 +80,11 @@ impl ClusterService for Api {
         &self,
         request: Request<v1::DisarmAlarmRequest>,
     ) -> Result<Response<v1::ListAlarmsResponse>, Status> {
-        self.answer(request, |received| self.disarm(received)).await
+        self.serve_rpc(request, |received| self.disarm(received)).await
     }
 
     async fn get_history(&self, request: Request<v1::GetHistoryRequest>) -> Result<Response<v1::History>, Status> {
-        self.answer(request, |received| self.history(received)).await
+        self.serve_rpc(request, |received| self.history(received)).await
     }
 
     async fn compact_history(
@@ -95,7 +95,7 @@ impl ClusterService for Api {
     }
 
     async fn get_upgrade(&self, request: Request<v1::GetUpgradeRequest>) -> Result<Response<v1::Upgrade>, Status> {
-        self.answer(request, async |received: ServiceRequest<v1::GetUpgradeRequest>| {
+        self.serve_rpc(request, async |received: ServiceRequest<v1::GetUpgradeRequest>| {
             Ok(self.upgrade(&self.view(&received).await?))
         })
         .await
@@ -112,7 +112,7 @@ impl ClusterService for Api {
         &self,
         request: Request<v1::TransferLeadershipRequest>,
     ) -> Result<Response<v1::Status>, Status> {
-        self.answer(request, |received| self.transfer(received)).await
+        self.serve_rpc(request, |received| self.transfer(received)).await
     }
 }
 

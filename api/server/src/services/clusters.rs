@@ -22,11 +22,11 @@ impl ClusterDescriptorService for Api {
         &self,
         request: Request<v1::ListClustersRequest>,
     ) -> Result<Response<v1::ListClustersResponse>, Status> {
-        self.answer(request, |received| self.list_clusters_page(received)).await
+        self.serve_rpc(request, |received| self.list_clusters_page(received)).await
     }
 
     async fn get_cluster(&self, request: Request<v1::GetClusterRequest>) -> Result<Response<v1::Cluster>, Status> {
-        self.answer(request, async |received: ServiceRequest<v1::GetClusterRequest>| {
+        self.serve_rpc(request, async |received: ServiceRequest<v1::GetClusterRequest>| {
             let id = cluster_id(&received.message.id)?;
             let view = self.view(&received).await?;
             let mesh = &view.state().mesh;

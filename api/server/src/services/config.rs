@@ -26,7 +26,7 @@ use crate::{
 #[tonic::async_trait]
 impl ConfigService for Api {
     async fn get_config(&self, request: Request<v1::GetConfigRequest>) -> Result<Response<v1::Config>, Status> {
-        self.answer(request, async |received: ServiceRequest<v1::GetConfigRequest>| {
+        self.serve_rpc(request, async |received: ServiceRequest<v1::GetConfigRequest>| {
             let view = self.view(&received).await?;
             let mesh = &view.state().mesh;
             let config = mesh.config().ok_or_else(|| Error::not_found("config", Config::ID))?;
@@ -93,7 +93,7 @@ impl ConfigService for Api {
         &self,
         request: Request<v1::ListConfigVersionsRequest>,
     ) -> Result<Response<v1::ListConfigVersionsResponse>, Status> {
-        self.answer(request, |received| self.list_config_versions_page(received))
+        self.serve_rpc(request, |received| self.list_config_versions_page(received))
             .await
     }
 

@@ -101,7 +101,7 @@ impl Api {
     }
 
     /// Runs a handler, and converts its error to a gRPC status.
-    async fn answer<T, A, F: Future<Output = Result<Response<A>, Error>>>(
+    async fn serve_rpc<T, A, F: Future<Output = Result<Response<A>, Error>>>(
         &self,
         request: Request<T>,
         read: impl FnOnce(ServiceRequest<T>) -> F,

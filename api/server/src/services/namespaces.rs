@@ -98,7 +98,7 @@ impl NamespaceService for Api {
         &self,
         request: Request<v1::ListNamespacesRequest>,
     ) -> Result<Response<v1::ListNamespacesResponse>, Status> {
-        self.answer(request, |received| self.list_namespaces_page(received))
+        self.serve_rpc(request, |received| self.list_namespaces_page(received))
             .await
     }
 
@@ -106,7 +106,7 @@ impl NamespaceService for Api {
         &self,
         request: Request<v1::GetNamespaceRequest>,
     ) -> Result<Response<v1::Namespace>, Status> {
-        self.answer(request, async |received: ServiceRequest<v1::GetNamespaceRequest>| {
+        self.serve_rpc(request, async |received: ServiceRequest<v1::GetNamespaceRequest>| {
             let id = namespace_id("id", &received.message.id)?;
             let view = self.view(&received).await?;
             let mesh = &view.state().mesh;

@@ -41,7 +41,7 @@ impl NodeService for Api {
         &self,
         request: Request<v1::GetNodeReportRequest>,
     ) -> Result<Response<v1::NodeReport>, Status> {
-        self.answer(request, async |received: ServiceRequest<v1::GetNodeReportRequest>| {
+        self.serve_rpc(request, async |received: ServiceRequest<v1::GetNodeReportRequest>| {
             let sections = self.sections(received.call.deadline).await?;
             let report = v1::NodeReport {
                 node: self.core.handle.node().0,
@@ -54,7 +54,7 @@ impl NodeService for Api {
     }
 
     async fn set_log_level(&self, request: Request<v1::SetLogLevelRequest>) -> Result<Response<v1::LogLevel>, Status> {
-        self.answer(request, async |received: ServiceRequest<v1::SetLogLevelRequest>| {
+        self.serve_rpc(request, async |received: ServiceRequest<v1::SetLogLevelRequest>| {
             headers::no_dry_run(&received.headers)?;
             let subject = format!("node/{}", self.core.handle.node());
             let change = Change::of(&received, NodeAction::LogLevel, subject, ("", ""))?;

@@ -28,7 +28,7 @@ impl OperationService for Api {
         &self,
         request: Request<v1::ListOperationsRequest>,
     ) -> Result<Response<v1::ListOperationsResponse>, Status> {
-        self.answer(request, |received| self.list_operations_page(received))
+        self.serve_rpc(request, |received| self.list_operations_page(received))
             .await
     }
 
@@ -36,7 +36,7 @@ impl OperationService for Api {
         &self,
         request: Request<v1::GetOperationRequest>,
     ) -> Result<Response<v1::Operation>, Status> {
-        self.answer(request, |received| self.get(received)).await
+        self.serve_rpc(request, |received| self.get(received)).await
     }
 
     async fn cancel_operation(

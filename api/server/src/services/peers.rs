@@ -31,11 +31,11 @@ impl PeerService for Api {
         &self,
         request: Request<v1::ListPeersRequest>,
     ) -> Result<Response<v1::ListPeersResponse>, Status> {
-        self.answer(request, |received| self.list_peers_page(received)).await
+        self.serve_rpc(request, |received| self.list_peers_page(received)).await
     }
 
     async fn get_peer(&self, request: Request<v1::GetPeerRequest>) -> Result<Response<v1::Peer>, Status> {
-        self.answer(request, async |received: ServiceRequest<v1::GetPeerRequest>| {
+        self.serve_rpc(request, async |received: ServiceRequest<v1::GetPeerRequest>| {
             let id = peer_id(&received.message.id)?;
             let view = self.view(&received).await?;
             let mesh = &view.state().mesh;

@@ -31,21 +31,21 @@ impl PresenceService for Api {
         &self,
         request: Request<v1::HeartbeatRequest>,
     ) -> Result<Response<v1::HeartbeatResponse>, Status> {
-        self.answer(request, |received| self.handle_heartbeat(received)).await
+        self.serve_rpc(request, |received| self.handle_heartbeat(received)).await
     }
 
     async fn list_presence(
         &self,
         request: Request<v1::ListPresenceRequest>,
     ) -> Result<Response<v1::ListPresenceResponse>, Status> {
-        self.answer(request, |received| self.list_presence_page(received)).await
+        self.serve_rpc(request, |received| self.list_presence_page(received)).await
     }
 
     async fn list_shard_loads(
         &self,
         request: Request<v1::ListShardLoadsRequest>,
     ) -> Result<Response<v1::ListShardLoadsResponse>, Status> {
-        self.answer(request, |received| self.shard_loads_page(received)).await
+        self.serve_rpc(request, |received| self.shard_loads_page(received)).await
     }
 }
 

@@ -29,11 +29,11 @@ impl RebalanceService for Api {
         &self,
         request: Request<v1::ListRebalancePlansRequest>,
     ) -> Result<Response<v1::ListRebalancePlansResponse>, Status> {
-        self.answer(request, |received| self.list_plans_page(received)).await
+        self.serve_rpc(request, |received| self.list_plans_page(received)).await
     }
 
     async fn get_rebalance_plan(&self, request: Request<v1::GetRebalancePlanRequest>) -> PlanResponse {
-        self.answer(
+        self.serve_rpc(
             request,
             async |received: ServiceRequest<v1::GetRebalancePlanRequest>| {
                 let id = plan_id("id", &received.message.id)?;
@@ -90,7 +90,7 @@ impl RebalanceService for Api {
         &self,
         request: Request<v1::GetRebalancerRequest>,
     ) -> Result<Response<v1::Rebalancer>, Status> {
-        self.answer(request, async |received: ServiceRequest<v1::GetRebalancerRequest>| {
+        self.serve_rpc(request, async |received: ServiceRequest<v1::GetRebalancerRequest>| {
             let view = self.view(&received).await?;
             let mesh = &view.state().mesh;
             check_level(mesh.feature_level())?;
@@ -114,7 +114,7 @@ impl RebalanceService for Api {
         &self,
         request: Request<v1::ExplainRebalancerRequest>,
     ) -> Result<Response<v1::RebalancerExplanation>, Status> {
-        self.answer(request, |received| self.explain_moves(received)).await
+        self.serve_rpc(request, |received| self.explain_moves(received)).await
     }
 }
 

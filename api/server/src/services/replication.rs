@@ -23,14 +23,14 @@ impl ReplicationService for Api {
         &self,
         request: Request<v1::GetReplicationRequest>,
     ) -> Result<Response<v1::ReplicationStatus>, Status> {
-        self.answer(request, async |received: ServiceRequest<v1::GetReplicationRequest>| {
+        self.serve_rpc(request, async |received: ServiceRequest<v1::GetReplicationRequest>| {
             Ok(self.at_head(self.replication_status(&received.call).await))
         })
         .await
     }
 
     async fn list_tail(&self, request: Request<v1::ListTailRequest>) -> Result<Response<v1::ListTailResponse>, Status> {
-        self.answer(request, |received| self.tail_page(received)).await
+        self.serve_rpc(request, |received| self.tail_page(received)).await
     }
 
     async fn import_tail(
@@ -50,11 +50,11 @@ impl ReplicationService for Api {
         &self,
         request: Request<v1::ListClusterTrailRequest>,
     ) -> Result<Response<v1::ListClusterTrailResponse>, Status> {
-        self.answer(request, |received| self.cluster_trail_page(received)).await
+        self.serve_rpc(request, |received| self.cluster_trail_page(received)).await
     }
 
     async fn get_hand_over(&self, request: Request<v1::GetHandOverRequest>) -> Result<Response<v1::HandOver>, Status> {
-        self.answer(request, async |received: ServiceRequest<v1::GetHandOverRequest>| {
+        self.serve_rpc(request, async |received: ServiceRequest<v1::GetHandOverRequest>| {
             let found = self.core.replication.hand_over(received.call.deadline).await??;
             found.map(|hand_over| self.at_head(hand_over)).ok_or_else(|| {
                 let detail = format!("cluster `{}` has no hand-over to deliver", self.core.cluster);

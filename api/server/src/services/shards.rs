@@ -85,11 +85,11 @@ impl ShardService for Api {
         &self,
         request: Request<v1::ListShardsRequest>,
     ) -> Result<Response<v1::ListShardsResponse>, Status> {
-        self.answer(request, |received| self.list_shards_page(received)).await
+        self.serve_rpc(request, |received| self.list_shards_page(received)).await
     }
 
     async fn get_shard(&self, request: Request<v1::GetShardRequest>) -> Result<Response<v1::Shard>, Status> {
-        self.answer(request, async |received: ServiceRequest<v1::GetShardRequest>| {
+        self.serve_rpc(request, async |received: ServiceRequest<v1::GetShardRequest>| {
             let v1::GetShardRequest {
                 namespace,
                 shard,
@@ -109,7 +109,7 @@ impl ShardService for Api {
     }
 
     async fn locate_shard(&self, request: Request<v1::LocateShardRequest>) -> Result<Response<v1::Shard>, Status> {
-        self.answer(request, async |received: ServiceRequest<v1::LocateShardRequest>| {
+        self.serve_rpc(request, async |received: ServiceRequest<v1::LocateShardRequest>| {
             let v1::LocateShardRequest { namespace, key } = &received.message;
             let namespace = namespace_id("namespace", namespace)?;
             if key.is_empty() {
@@ -131,21 +131,21 @@ impl ShardService for Api {
         &self,
         request: Request<v1::ListShardHistoryRequest>,
     ) -> Result<Response<v1::ListShardHistoryResponse>, Status> {
-        self.answer(request, |received| self.shard_history_page(received)).await
+        self.serve_rpc(request, |received| self.shard_history_page(received)).await
     }
 
     async fn diff_shards(
         &self,
         request: Request<v1::DiffShardsRequest>,
     ) -> Result<Response<v1::DiffShardsResponse>, Status> {
-        self.answer(request, |received| self.shards_diff(received)).await
+        self.serve_rpc(request, |received| self.shards_diff(received)).await
     }
 
     async fn simulate_shards(
         &self,
         request: Request<v1::SimulateShardsRequest>,
     ) -> Result<Response<v1::SimulateShardsResponse>, Status> {
-        self.answer(request, |received| self.handle_simulation(received)).await
+        self.serve_rpc(request, |received| self.handle_simulation(received)).await
     }
 
     async fn move_shard(&self, request: Request<v1::MoveShardRequest>) -> Result<Response<v1::Shard>, Status> {
