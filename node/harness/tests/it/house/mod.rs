@@ -1,7 +1,7 @@
-//! The rules of the house, checked by machine.
+//! Checks of the repository's conventions.
 //!
-//! Each rule is a function from files to complaints. Each is itself tested on a planted violation,
-//! so that a rule that has stopped seeing anything is noticed.
+//! Each rule is a function from files to complaints. Each has a test with a planted violation, so that a broken rule is
+//! noticed.
 
 mod alerts;
 mod arrows;
@@ -9,6 +9,7 @@ mod banned;
 mod circles;
 mod errors;
 mod imports;
+mod plain_english;
 mod protection;
 mod sdk_tree;
 mod source;
@@ -66,6 +67,12 @@ fn bincode_stays_in_one_module() {
 #[test]
 fn files_are_small_enough_to_read() {
     none(&source::too_long(&Tree::load().sources()));
+}
+
+#[test]
+fn comments_and_documents_are_in_plain_english() {
+    let files = Tree::load().matching(plain_english::is_checked);
+    none(&plain_english::complaints(&files, plain_english::EXCEPTIONS));
 }
 
 #[test]

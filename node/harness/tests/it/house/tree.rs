@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-/// A file of the workspace: path from its root, and text.
+/// A file of the workspace: its path from the root, and its text.
 pub struct File {
     pub path: String,
     pub text: String,
@@ -16,14 +16,14 @@ impl File {
         }
     }
 
-    /// Whether it is only there for tests or benchmarks.
+    /// Returns true for test and benchmark files.
     pub fn is_test(&self) -> bool {
         let below =
             |folder: &str| self.path.starts_with(&format!("{folder}/")) || self.path.contains(&format!("/{folder}/"));
         below("tests") || below("benches") || self.path.ends_with("/tests.rs")
     }
 
-    /// Whether a program wrote it.
+    /// Returns true for generated files.
     pub fn is_generated(&self) -> bool {
         self.path.contains("/generated/")
     }
@@ -62,7 +62,14 @@ impl Tree {
         })
     }
 
-    /// The names of the pages under `docs/errors`, without extension.
+    /// Returns the files whose path from the root is `wanted`. Of the hidden folders, only `.cargo` is searched.
+    pub fn matching(&self, wanted: impl Fn(&str) -> bool) -> Vec<File> {
+        let files = self.files(|path| wanted(&path.strip_prefix(&self.root).unwrap().to_string_lossy()));
+        assert!(files.len() > 100, "only {} files were found", files.len());
+        files
+    }
+
+    /// Returns the names of the pages under `docs/errors`, without extension.
     pub fn error_pages(&self) -> Vec<String> {
         let pages = std::fs::read_dir(self.root.join("docs/errors")).unwrap();
         pages
@@ -78,7 +85,9 @@ impl Tree {
                 let path = entry.unwrap().path();
                 let name = path.file_name().unwrap().to_string_lossy().into_owned();
                 if path.is_dir() {
-                    if name != "target" && !name.starts_with('.') {
+                    let is_hidden = name.starts_with('.') && name != ".cargo";
+                    let is_installed = name == "node_modules" || path.join("pyvenv.cfg").exists();
+                    if name != "target" && !is_hidden && !is_installed {
                         folders.push(path);
                     }
                 } else if wanted(&path) {
