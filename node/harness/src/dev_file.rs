@@ -1,4 +1,4 @@
-//! `dev.json`: what a development mesh says of itself once it is ready.
+//! `dev.json`: the description that a development mesh writes once it is ready.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use serde::Deserialize;
 use crate::Error;
 use crate::error::Doing;
 
-/// The file.
+/// The contents of `dev.json`.
 #[derive(Clone, Debug, Deserialize)]
 pub struct DevFile {
     /// The mesh's id.
@@ -17,13 +17,13 @@ pub struct DevFile {
     pub ca: PathBuf,
     /// A context file for the CLI.
     pub context: PathBuf,
-    /// Tokens.
+    /// Bearer tokens for tests.
     pub tokens: Tokens,
     /// The clusters, by region.
     pub clusters: Vec<Cluster>,
 }
 
-/// Tokens by the highest scope they hold; `admin2` is a second person.
+/// Tokens, named after their highest scope. `admin2` is a second admin.
 #[derive(Clone, Deserialize)]
 pub struct Tokens {
     /// `mesh.read`
@@ -34,7 +34,7 @@ pub struct Tokens {
     pub operate: String,
     /// `mesh.admin`
     pub admin: String,
-    /// `mesh.admin`, of another person.
+    /// `mesh.admin`, for a second principal.
     pub admin2: String,
 }
 
@@ -45,7 +45,7 @@ impl std::fmt::Debug for Tokens {
 }
 
 impl Tokens {
-    /// The tokens by name.
+    /// Returns the tokens by name.
     pub fn by_name(&self) -> BTreeMap<&'static str, &str> {
         BTreeMap::from([
             ("read", self.read.as_str()),
@@ -71,7 +71,7 @@ pub struct Cluster {
 pub struct Node {
     /// Its number, from 1.
     pub id: u64,
-    /// Its process; replaced when the harness restarts it.
+    /// Its process id. The harness updates it on a restart.
     pub pid: u32,
     /// `https://host:port`
     pub api: String,
@@ -81,7 +81,7 @@ pub struct Node {
     pub config: PathBuf,
     /// Its data directory.
     pub data: PathBuf,
-    /// Its log lines.
+    /// Its log file.
     pub log: PathBuf,
 }
 
@@ -106,7 +106,7 @@ impl Node {
 }
 
 impl DevFile {
-    /// Reads it.
+    /// Reads and parses the file.
     pub fn read(path: &Path) -> Result<Self, Error> {
         let text = std::fs::read_to_string(path).doing(path.display())?;
         serde_json::from_str(&text).doing(path.display())

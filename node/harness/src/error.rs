@@ -1,12 +1,12 @@
-//! What goes wrong while testing, said once and readably.
+//! The harness's error type.
 
 use std::fmt;
 
-/// Why the harness could not do what a test wanted. Made for `unwrap`: its debug form is for people too.
+/// A failure of the harness. Its `Debug` form is the plain message, so `unwrap` prints readable text.
 pub struct Error(String);
 
 impl Error {
-    /// An error with this message.
+    /// Creates an error with this message.
     pub fn new(message: impl Into<String>) -> Self {
         Self(message.into())
     }
@@ -26,9 +26,9 @@ impl fmt::Debug for Error {
 
 impl std::error::Error for Error {}
 
-/// Puts what was being done before what went wrong.
+/// Adds context to an error.
 pub(crate) trait Doing<T> {
-    /// `doing` in the present tense: `reading dev.json`.
+    /// Prefixes the error with the action that failed, such as `reading dev.json`.
     fn doing(self, doing: impl fmt::Display) -> Result<T, Error>;
 }
 

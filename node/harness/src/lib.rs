@@ -1,8 +1,7 @@
-//! Starts the built programs for tests, and treats them badly.
+//! Starts the built programs for tests, and injects faults.
 //!
-//! Tests that say something about MeshKit as a user has it drive `meshkit-node` and `mesh` as
-//! they were built, over real sockets. This crate finds the programs, starts a whole mesh of
-//! them, kills and restarts its nodes, runs the CLI against it, and cleans up:
+//! End-to-end tests drive the built `meshkit-node` and `mesh` over real sockets. This crate finds the programs, starts
+//! a mesh, kills and restarts its nodes, runs the CLI against it, and cleans up:
 //!
 //! ```no_run
 //! use meshkit_node_harness::{Mesh, Options, wait_until};
@@ -15,9 +14,9 @@
 //! mesh.restart(1).unwrap();
 //! ```
 //!
-//! Not here: what the answers ought to be, and how to speak to a node (that is `api-client`).
+//! This crate holds no expectations and no API client. The client is `api-client`.
 
-#![allow(clippy::print_stderr, reason = "what a failed test needs to show")]
+#![allow(clippy::print_stderr, reason = "a failed test prints the logs")]
 
 mod dev_file;
 mod error;

@@ -20,22 +20,22 @@ use crate::{DevFile, Error, Network, Node, Output, Programs, free_base_port, wai
 
 pub(crate) use apart::ClusterPlan;
 
-/// The nodes have 45 s; a machine that builds beside it gets a little more.
+/// `dev` allows its nodes 45 s. The rest is a margin for a busy machine.
 const READY_WITHIN: Duration = Duration::from_secs(60);
 
-/// How long a killed process may take to be gone.
+/// Time limit for a killed process to exit.
 const GONE_WITHIN: Duration = Duration::from_secs(10);
 
-/// How much of each log a failed test shows.
+/// Number of lines that a failed test prints from each log.
 const LOG_LINES: usize = 60;
 
-/// The program that is a node.
+/// The node's program.
 pub(crate) const NODE: &str = "meshkit-node";
 
-/// How a mesh is started.
+/// Options for starting a mesh.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// How many nodes.
+    /// Number of nodes.
     pub nodes: u16,
     /// Variables for the nodes' environment, such as `("MESHKIT_LOG__LEVEL", "debug")`.
     pub environment: Vec<(String, String)>,
@@ -50,29 +50,29 @@ impl Default for Options {
     }
 }
 
-/// A mesh in real processes. Dropping it kills them and removes its directory; where a test
-/// panics, the ends of the logs are shown first. `MESHKIT_TEST_KEEP=1` keeps the directory.
+/// A mesh of real processes. Dropping it kills them and removes its directory. If the test panics, it prints the end of
+/// each log first. `MESHKIT_TEST_KEEP=1` keeps the directory.
 #[derive(Debug)]
 pub struct Mesh {
     programs: Programs,
-    /// What started the nodes, where they are on the machine's own network.
+    /// The `meshkit-node dev` process, if it started the nodes.
     dev: Option<Running>,
     info: DevFile,
-    /// Nodes that were started by us, and not by `dev`.
+    /// Nodes that the harness started itself, without `dev`.
     own: BTreeMap<u64, Running>,
     environment: Vec<(String, String)>,
     directory: TempDir,
-    /// The nodes' own, where they have one.
+    /// The nodes' network namespaces, if they have any.
     network: Option<Network>,
     /// Places in the network that other regions have taken.
     places_before: u64,
 }
 
 impl Mesh {
-    /// Starts one, on free ports, and waits until all its nodes are ready.
+    /// Starts a mesh on free ports, and waits until all its nodes are ready.
     ///
     /// # Errors
-    /// With everything `dev` and the nodes said, when they do not become ready.
+    /// The nodes do not become ready. The error includes the output of `dev` and the nodes.
     pub fn start(options: Options) -> Result<Self, Error> {
         Self::start_as(options, NODE)
     }
@@ -80,7 +80,7 @@ impl Mesh {
     /// Starts a mesh whose nodes run another program, such as [`Programs::RELEASED_NODE`].
     ///
     /// # Errors
-    /// As [`Mesh::start`]; and when the programs of the latest release are wanted and missing.
+    /// As [`Mesh::start`], or the released programs are needed and missing.
     pub fn start_as(options: Options, program: &str) -> Result<Self, Error> {
         let programs = Programs::find()?;
         if program == Programs::RELEASED_NODE {
@@ -134,10 +134,10 @@ impl Mesh {
         Ok(mesh)
     }
 
-    /// A mesh whose files are there already, in `directory`. None of its nodes runs: see [`Mesh::restart`].
+    /// Opens a mesh whose files already exist in `directory`. Starts no node: see [`Mesh::restart`].
     ///
     /// # Errors
-    /// When a program is missing, or the contexts cannot be written.
+    /// A program is missing, or the contexts cannot be written.
     pub fn open(directory: TempDir, info: DevFile, environment: Vec<(String, String)>) -> Result<Self, Error> {
         let mesh = Self {
             programs: Programs::find()?,
@@ -153,22 +153,22 @@ impl Mesh {
         Ok(mesh)
     }
 
-    /// What `dev.json` says; process ids are those of now.
+    /// Returns the contents of `dev.json`, with current process ids.
     pub fn info(&self) -> &DevFile {
         &self.info
     }
 
-    /// The programs it runs.
+    /// Returns the programs that the mesh runs.
     pub fn programs(&self) -> &Programs {
         &self.programs
     }
 
-    /// Where a test may leave files; removed with the mesh.
+    /// Returns a directory for the test's files. It is removed with the mesh.
     pub fn scratch(&self) -> &Path {
         self.directory.path()
     }
 
-    /// The numbers of all nodes.
+    /// Returns the ids of all nodes.
     pub fn ids(&self) -> Vec<u64> {
         self.info
             .clusters
@@ -178,10 +178,10 @@ impl Mesh {
             .collect()
     }
 
-    /// A node by its number.
+    /// Returns the node with this id.
     ///
     /// # Errors
-    /// When there is none.
+    /// The node does not exist.
     pub fn node(&self, id: u64) -> Result<&Node, Error> {
         let mut nodes = self.info.clusters.iter().flat_map(|cluster| &cluster.nodes);
         nodes
@@ -189,7 +189,7 @@ impl Mesh {
             .ok_or_else(|| Error::new(format!("there is no node {id}")))
     }
 
-    /// Every node's `https://host:port`.
+    /// Returns every node's `https://host:port`.
     pub fn endpoints(&self) -> Vec<String> {
         self.info
             .clusters
@@ -199,7 +199,7 @@ impl Mesh {
             .collect()
     }
 
-    /// Whether a node's process runs.
+    /// Returns true if a node's process is running.
     pub fn is_running(&mut self, id: u64) -> Result<bool, Error> {
         if let Some(own) = self.own.get_mut(&id) {
             return Ok(own.ended()?.is_none());
@@ -215,18 +215,18 @@ impl Mesh {
         }
         let node = self.node(id)?;
         if !process::is_running_with(node.pid, &node.config.to_string_lossy()) {
-            return Err(Error::new(format!("node {id} (pid {}) does not run", node.pid)));
+            return Err(Error::new(format!("node {id} (pid {}) is not running", node.pid)));
         }
         process::send(node.pid, signal)
     }
 
-    /// `kill -9`, and waits until the process is gone.
+    /// Kills a node with SIGKILL, and waits until the process is gone.
     pub fn kill(&mut self, id: u64) -> Result<(), Error> {
         self.signal(id, Signal::KILL)?;
         self.wait_ended(id, GONE_WITHIN).map(drop)
     }
 
-    /// Kills every node that runs, all at once.
+    /// Kills all running nodes at once.
     pub fn kill_all(&mut self) -> Result<(), Error> {
         let mut killed = Vec::new();
         for id in self.ids() {
@@ -241,8 +241,7 @@ impl Mesh {
         Ok(())
     }
 
-    /// Waits for a node's end. Answers how it ended where it was started by [`Mesh::restart`];
-    /// what `dev` started is `dev`'s to ask.
+    /// Waits for a node to exit. Returns the exit status if the harness started the node, and `None` if `dev` did.
     pub fn wait_ended(&mut self, id: u64, within: Duration) -> Result<Option<ExitStatus>, Error> {
         if let Some(own) = self.own.get_mut(&id) {
             return own.wait(within).map(Some);
@@ -251,24 +250,24 @@ impl Mesh {
         process::wait_gone(node.pid, &node.config.to_string_lossy(), within).map(|()| None)
     }
 
-    /// Starts a node again that has ended, with its configuration. Does not wait until it is ready.
+    /// Restarts a stopped node with its configuration. Does not wait until it is ready.
     pub fn restart(&mut self, id: u64) -> Result<(), Error> {
         self.restart_as(id, NODE)
     }
 
-    /// Starts an ended node with another program, such as [`Programs::RELEASED_NODE`].
+    /// Restarts a stopped node with another program, such as [`Programs::RELEASED_NODE`].
     pub fn restart_as(&mut self, id: u64, program: &str) -> Result<(), Error> {
         self.start_again(id, program, &[])
     }
 
-    /// The same with more variables in its environment than the other nodes have.
+    /// Restarts a stopped node with additional environment variables.
     pub fn restart_with(&mut self, id: u64, more: &[(&str, &OsStr)]) -> Result<(), Error> {
         self.start_again(id, NODE, more)
     }
 
     fn start_again(&mut self, id: u64, program: &str, more: &[(&str, &OsStr)]) -> Result<(), Error> {
         if self.is_running(id)? {
-            return Err(Error::new(format!("node {id} runs")));
+            return Err(Error::new(format!("node {id} is already running")));
         }
         let node = self.node(id)?.clone();
         let log = OpenOptions::new()
@@ -301,7 +300,8 @@ impl Mesh {
         Ok(())
     }
 
-    /// Waits until a node says of itself that it is ready: there is a quorum, it has a vote, and its cluster knows of it.
+    /// Waits until a node reports that it is ready: there is a quorum, it can vote, and its cluster has recorded this
+    /// start.
     pub fn wait_ready(&mut self, id: u64, within: Duration) -> Result<(), Error> {
         let endpoint = self.node(id)?.api.clone();
         let environment = [("MESH_ENDPOINTS", OsStr::new(&endpoint))];
@@ -322,8 +322,8 @@ impl Mesh {
         ready.map_err(|_| Error::new(format!("node {id} is not ready after {within:?}; last: {last}")))
     }
 
-    /// A context file for the CLI with every endpoint and the token of `who`: `read`, `observe`,
-    /// `operate`, `admin` or `admin2`.
+    /// Returns a context file for the CLI with every endpoint and the token of `who`: `read`, `observe`, `operate`,
+    /// `admin` or `admin2`.
     pub fn context(&self, who: &str) -> PathBuf {
         self.directory.path().join(format!("{who}.toml"))
     }
@@ -333,7 +333,7 @@ impl Mesh {
         self.mesh_as("admin", arguments)
     }
 
-    /// Runs `mesh` as somebody else.
+    /// Runs `mesh` as `who` against all nodes.
     pub fn mesh_as<I: IntoIterator<Item = S>, S: AsRef<OsStr>>(&self, who: &str, arguments: I) -> Output {
         self.run_as("mesh", who, arguments)
     }
@@ -362,7 +362,7 @@ impl Mesh {
             .run("mesh", arguments, &environment, self.directory.path()))
     }
 
-    /// The end of every log.
+    /// Returns the end of every log.
     pub fn logs(&self) -> String {
         let nodes = self
             .info
@@ -374,7 +374,7 @@ impl Mesh {
         dev.into_iter().chain(nodes).map(|log| log_tail(&log)).collect()
     }
 
-    /// Stops everything in good order, as Ctrl-C does.
+    /// Stops all processes gracefully, as Ctrl-C does.
     pub fn stop(mut self) -> Result<(), Error> {
         for own in self.own.values_mut() {
             if own.ended()?.is_none() {
@@ -428,7 +428,7 @@ impl Drop for Mesh {
         if std::thread::panicking() {
             eprintln!("{}", self.logs());
         }
-        // `dev` may have been stopped by the test; its children die with it in any case.
+        // The test may have stopped `dev`. Its children die with it in any case.
         if let Some(dev) = &mut self.dev
             && matches!(dev.ended(), Ok(None))
         {

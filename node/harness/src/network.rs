@@ -1,16 +1,16 @@
-//! A network of a test's own: every node in a network namespace, joined by a switch whose cables can be pulled.
+//! A private network for one test. Each node has a network namespace, and a bridge connects them.
 //!
 //! ```text
 //!   test's namespace        ┌──────── switch (bridge, no address) ────────┐
 //!   10.98.N.1  ─────────────┼─ port 1        port 2         port 3 ───────┘
 //!      │ one cable per node │    │              │               │
 //!      └─ 10.98.N.2         └─ 10.99.0.1    10.99.0.2       10.99.0.3
-//!         clients' side of node N: its API     nodes' side of node N: its Raft port, and other nodes' way to its API
+//!         clients' side of node N: its API     nodes' side of node N: its Raft port, and other nodes' route to its API
 //! ```
 //!
-//! Pulling a node's cable from the switch parts it from all other nodes, and leaves its clients where they are. Nobody
-//! is told: what is sent is lost. All of it lives in namespaces that the test is started again in ([`Network::enter`]), and
-//! is gone with the test's process; nothing of the machine's own network is touched.
+//! Disconnecting a node from the bridge partitions it from all other nodes. Its clients still reach it. Packets are
+//! dropped silently. [`Network::enter`] reruns the test in new namespaces, which end with the test's process. The
+//! host's network is not changed.
 
 mod wires;
 
@@ -23,38 +23,38 @@ use crate::{Error, process};
 
 pub use wires::Wires;
 
-/// Says why namespaces cannot be had here, so that tests that need them are left out.
+/// If set, tests that need namespaces are skipped. The value is the reason.
 const MISSING: &str = "MESHKIT_NAMESPACES_MISSING";
-/// Set in the test that runs within.
+/// Set for the test process that runs inside the namespaces.
 const WITHIN: &str = "MESHKIT_TEST_WITHIN_NETWORK";
-/// The longest that a test may take in there.
+/// Time limit for a test inside the namespaces.
 const TEST_WITHIN: Duration = Duration::from_secs(300);
-/// The longest for one command of `ip`.
+/// Time limit for one `ip` command.
 const COMMAND_WITHIN: Duration = Duration::from_secs(20);
 /// The bridge that joins the nodes.
 const SWITCH: &str = "switch";
-/// What runs first in the new namespaces: they have a `/run` of their own, since `ip netns` keeps names there.
+/// Set-up script for the new namespaces. It mounts a private `/run`, because `ip netns` stores names there.
 const PREPARE: &str = "mount -t tmpfs tmpfs /run && mkdir /run/netns && ip link set lo up && exec \"$0\" \"$@\"";
 
-/// An address that no network card has.
+/// A MAC address that no interface has.
 const NOWHERE: &str = "02:00:00:00:00:99";
 
-/// The ports in all namespaces; nothing else is there that could have them.
+/// The ports in every namespace. No other process there can take them.
 const API_PORT: u16 = 7400;
 const RAFT_PORT: u16 = 7500;
 
-/// Nodes' namespaces, and the switch between them.
+/// The nodes' namespaces and the bridge between them.
 #[derive(Clone, Debug)]
 pub struct Network {
     nodes: u64,
 }
 
 impl Network {
-    /// Runs the test of this name (`e2e::partition::name`) once more, in namespaces of its own. Answers the network in there,
-    /// and none to the test outside, which then is over: it has ended as the one inside has, or was left out.
+    /// Reruns the named test (`e2e::partition::name`) in new namespaces. Returns the network to the inner run. Returns
+    /// `None` to the outer run once the inner run has passed or was skipped.
     ///
     /// # Errors
-    /// The test inside failed or did not run, with what it said; or the namespaces cannot be made.
+    /// The inner test failed or did not run, or the namespaces cannot be created.
     pub fn enter(test: &str, nodes: u64) -> Result<Option<Self>, Error> {
         if std::env::var_os(WITHIN).is_some() {
             return Self::make(nodes).map(Some);
@@ -65,7 +65,7 @@ impl Network {
         }
         let program = std::env::current_exe().doing("the test's own file")?;
         let mut command = Command::new("unshare");
-        // Root makes namespaces; somebody else makes a user namespace to be root in.
+        // Only root can create namespaces. Other users first become root in a user namespace.
         if !rustix::process::geteuid().is_root() {
             command.args(["--user", "--map-root-user"]);
         }
@@ -79,8 +79,8 @@ impl Network {
         eprintln!("{}{}", inside.stdout, inside.stderr);
         if !inside.success() || !inside.stdout.contains("test result: ok. 1 passed") {
             return Err(Error::new(format!(
-                "{test} failed in its namespaces (exit code {:?}), or they cannot be made: they take `unshare`, `ip` and \
-                 root or user namespaces. {MISSING}=<why> leaves it out",
+                "{test} failed in its namespaces (exit code {:?}), or they cannot be created: they need `unshare`, `ip` and \
+                 root or user namespaces. Set {MISSING}=<reason> to skip the test",
                 inside.code
             )));
         }
@@ -89,7 +89,7 @@ impl Network {
 
     fn make(nodes: u64) -> Result<Self, Error> {
         let network = Self { nodes };
-        // Nodes must not find a way to each other through the test.
+        // The test's namespace must not route packets between nodes.
         std::fs::write("/proc/sys/net/ipv4/ip_forward", "0").doing("ip_forward")?;
         ip(&format!("link add {SWITCH} type bridge stp_state 0 forward_delay 0"))?;
         ip(&format!("link set {SWITCH} up"))?;
@@ -99,7 +99,7 @@ impl Network {
         Ok(network)
     }
 
-    /// A node's namespace with its two cables.
+    /// Creates a node's namespace and its two links.
     fn connect(&self, node: u64) -> Result<(), Error> {
         let (name, clients) = (namespace(node), format!("clients{node}"));
         ip(&format!("netns add {name}"))?;
@@ -123,48 +123,48 @@ impl Network {
         Ok(())
     }
 
-    /// How many nodes have a place in it.
+    /// Returns the number of places for nodes.
     pub fn nodes(&self) -> u64 {
         self.nodes
     }
 
-    /// Where clients find a node's API: `host:port`.
+    /// Returns the `host:port` of a node's API.
     pub fn api(&self, node: u64) -> String {
         format!("10.98.{node}.2:{API_PORT}")
     }
 
-    /// Where other nodes find a node: `host:port`.
+    /// Returns the `host:port` of a node's Raft port.
     pub fn raft(&self, node: u64) -> String {
         format!("10.99.0.{node}:{RAFT_PORT}")
     }
 
-    /// The command that runs a program in a node's namespace, as the same process.
+    /// Returns a command that runs a program in a node's namespace, without an intermediate process.
     pub(crate) fn command(node: u64, program: &Path) -> Command {
         let mut command = Command::new("ip");
         command.args(["netns", "exec", &namespace(node)]).arg(program);
         command
     }
 
-    /// Pulls a node's cable from the switch: no other node hears of it any more, nor it of them. Its clients do.
+    /// Partitions a node from all other nodes, in both directions. Its clients still reach it.
     ///
     /// # Errors
-    /// When `ip` fails.
+    /// `ip` fails.
     pub fn part(&self, node: u64) -> Result<(), Error> {
         ip(&format!("link set {} nomaster", port(node)))
     }
 
-    /// Puts the cable back.
+    /// Undoes [`Network::part`].
     ///
     /// # Errors
-    /// When `ip` fails.
+    /// `ip` fails.
     pub fn join(&self, node: u64) -> Result<(), Error> {
         ip(&format!("link set {} master {SWITCH}", port(node)))
     }
 
-    /// From now on every packet between two nodes is lost, both ways. Neither is told, and both go on reaching the others.
+    /// Silently drops all packets between two nodes, in both directions. Both still reach the other nodes.
     ///
     /// # Errors
-    /// When `ip` fails.
+    /// `ip` fails.
     pub fn part_two(&self, one: u64, other: u64) -> Result<(), Error> {
         self.block(one, other)?;
         self.block(other, one)
@@ -173,7 +173,7 @@ impl Network {
     /// Undoes [`Network::part_two`].
     ///
     /// # Errors
-    /// When `ip` fails.
+    /// `ip` fails.
     pub fn join_two(&self, one: u64, other: u64) -> Result<(), Error> {
         self.unblock(one, other)?;
         self.unblock(other, one)
@@ -192,7 +192,7 @@ impl Network {
         ip(&format!("-netns {} neigh del 10.99.0.{to} dev nodes", namespace(from)))
     }
 
-    /// Whether a node reaches another one's Raft port.
+    /// Returns true if a node can connect to another node's Raft port.
     pub fn reaches(&self, from: u64, to: u64) -> bool {
         let mut command = Self::command(from, Path::new("bash"));
         let address = self.raft(to).replace(':', "/");
@@ -207,7 +207,7 @@ fn namespace(node: u64) -> String {
     format!("node{node}")
 }
 
-/// A node's place at the switch.
+/// Returns the name of a node's bridge port.
 fn port(node: u64) -> String {
     format!("port{node}")
 }

@@ -1,4 +1,4 @@
-//! What a program said and how it ended.
+//! The output and exit code of a program.
 
 use crate::Error;
 
@@ -7,26 +7,26 @@ use crate::Error;
 pub struct Output {
     /// The command, for messages.
     pub command: String,
-    /// What it wrote to standard output.
+    /// Standard output.
     pub stdout: String,
-    /// What it wrote to standard error.
+    /// Standard error.
     pub stderr: String,
-    /// Its exit code; `None` when a signal ended it, it could not be started, or it took too long.
+    /// The exit code. `None` if the program was killed by a signal, could not be started, or timed out.
     pub code: Option<i32>,
 }
 
 impl Output {
-    /// Whether it ended with 0.
+    /// Returns true if the exit code is 0.
     pub fn success(&self) -> bool {
         self.code == Some(0)
     }
 
-    /// Itself when it ended with 0, else an error that shows everything.
+    /// Returns `self` if the exit code is 0, and otherwise an error with the whole output.
     pub fn ok(self) -> Result<Self, Error> {
         self.expect_code(0)
     }
 
-    /// Itself when it ended with `code`, else an error that shows everything.
+    /// Returns `self` if the exit code is `code`, and otherwise an error with the whole output.
     pub fn expect_code(self, code: i32) -> Result<Self, Error> {
         if self.code == Some(code) {
             return Ok(self);
@@ -40,7 +40,7 @@ impl Output {
         )))
     }
 
-    /// Standard output as JSON.
+    /// Parses standard output as JSON.
     pub fn json(&self) -> Result<serde_json::Value, Error> {
         serde_json::from_str(&self.stdout).map_err(|error| {
             Error::new(format!(

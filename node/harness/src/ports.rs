@@ -9,9 +9,9 @@ use std::sync::{Mutex, PoisonError};
 use crate::Error;
 use crate::error::Doing;
 
-/// Below what the system gives to outgoing connections (from 32768), so that none is on a node's port while the node is down.
+/// Below the ephemeral range (from 32768), so that no outgoing connection takes the port of a stopped node.
 const FREE: Range<u16> = 10_000..32_000;
-/// How often a free port is looked for.
+/// Maximum number of attempts to find a free port.
 const ATTEMPTS: u32 = 10_000;
 
 // The offsets of `meshkit-node dev` from its base port.
@@ -25,7 +25,7 @@ static ASSIGNED: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
 /// Finds two free addresses, `127.0.0.1:port`: for a node's API and for its Raft port.
 ///
 /// # Errors
-/// When there are none.
+/// No ports are free.
 pub fn free_addresses() -> Result<[String; 2], Error> {
     let base = reserve(&[0, 1])?;
     Ok([base, base + 1].map(|port| format!("{}:{port}", Ipv4Addr::LOCALHOST)))
@@ -34,7 +34,7 @@ pub fn free_addresses() -> Result<[String; 2], Error> {
 /// Finds a `--base-port` for `meshkit-node dev` with this many regions, and nodes in each.
 ///
 /// # Errors
-/// When there is none.
+/// No ports are free.
 pub fn free_base_port(regions: u16, nodes: u16) -> Result<String, Error> {
     let api = (0..regions).flat_map(|region| (1..=nodes).map(move |node| REGION_OFFSET * region + node));
     let offsets: Vec<u16> = api
@@ -49,7 +49,7 @@ fn reserve(offsets: &[u16]) -> Result<u16, Error> {
     let count = u64::from(FREE.end - FREE.start);
     let mut assigned = ASSIGNED.lock().unwrap_or_else(PoisonError::into_inner);
     for _ in 0..ATTEMPTS {
-        // Each state has other keys.
+        // Each `RandomState` has different keys.
         let random = RandomState::new().build_hasher().finish() % count;
         let base = FREE.start + u16::try_from(random).unwrap_or_default();
         let ports = offsets.iter().map(|offset| base + offset);

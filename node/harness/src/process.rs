@@ -12,7 +12,7 @@ use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use crate::error::Doing;
 use crate::{Error, Output, wait_until};
 
-/// More output than this is a program gone wild; the rest is dropped.
+/// Output beyond this limit is dropped.
 const OUTPUT_BYTES_MAX: u64 = 64 << 20;
 
 /// A child process; killed when dropped.
@@ -25,15 +25,15 @@ type Spawn = (Command, mpsc::Sender<std::io::Result<Child>>);
 
 /// Starts a child on a thread that never ends.
 ///
-/// `--die-with-parent` makes the kernel kill a child when the *thread* that made it ends, and a
-/// test's thread ends before a mesh shared between tests should.
+/// With `--die-with-parent`, the kernel kills a child when the *thread* that spawned it ends. A mesh that tests share
+/// must outlive each test's thread.
 fn spawn(command: Command) -> std::io::Result<Child> {
     static SPAWNER: OnceLock<Mutex<mpsc::Sender<Spawn>>> = OnceLock::new();
     let spawner = SPAWNER.get_or_init(|| {
         let (send, receive) = mpsc::channel::<Spawn>();
         thread::spawn(move || {
             for (mut command, answer) in receive {
-                // Whoever asked may have gone; then nobody wants the child either.
+                // If the caller is gone, the child is no longer needed.
                 if let Err(mpsc::SendError(Ok(mut child))) = answer.send(command.spawn()) {
                     let _ = child.kill();
                 }
@@ -60,31 +60,31 @@ impl Running {
         })
     }
 
-    /// Its input and output, where its command has them piped; once.
+    /// Takes the child's piped standard input and output.
     ///
     /// # Errors
-    /// When it has none, or they were taken.
+    /// They are not piped, or were already taken.
     pub fn pipes(&mut self) -> Result<(ChildStdin, ChildStdout), Error> {
         let pipes = self.child.stdin.take().zip(self.child.stdout.take());
         pipes.ok_or_else(|| Error::new(format!("process {} has no pipes", self.child.id())))
     }
 
-    /// Its process id.
+    /// Returns the process id.
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// How it ended, if it has.
+    /// Returns the exit status, if the child has exited.
     pub fn ended(&mut self) -> Result<Option<ExitStatus>, Error> {
         self.child
             .try_wait()
             .doing(format!("looking at process {}", self.child.id()))
     }
 
-    /// Waits for its end.
+    /// Waits for the child to exit.
     ///
     /// # Errors
-    /// When it still runs after `within`.
+    /// The child is still running after `within`.
     pub fn wait(&mut self, within: Duration) -> Result<ExitStatus, Error> {
         let start = Instant::now();
         loop {
@@ -101,9 +101,9 @@ impl Running {
         }
     }
 
-    /// Sends it a signal.
+    /// Sends the child a signal.
     pub fn signal(&mut self, signal: Signal) -> Result<(), Error> {
-        // Not reaped yet, so the number is still its own.
+        // Until the child is reaped, its process id cannot be reused.
         if self.ended()?.is_some() {
             return Err(Error::new(format!("process {} has ended already", self.child.id())));
         }
@@ -113,7 +113,7 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // Both fail only when it has ended already.
+        // Both fail only if the child has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -122,32 +122,32 @@ impl Drop for Running {
 /// Sends a signal to a process that is not our child.
 pub(crate) fn send(pid: u32, signal: Signal) -> Result<(), Error> {
     let target = i32::try_from(pid).ok().and_then(Pid::from_raw);
-    let target = target.ok_or_else(|| Error::new(format!("{pid} is no process id")))?;
+    let target = target.ok_or_else(|| Error::new(format!("{pid} is not a process id")))?;
     kill_process(target, signal).doing(format!("sending {signal:?} to process {pid}"))
 }
 
-/// Whether a process that is not our child exists and was started with `argument`. Asked before a
-/// signal is sent: the number may have been given to another process.
+/// Returns true if process `pid` exists and was started with `argument`. Call it before sending a signal, because
+/// process ids are reused.
 pub(crate) fn is_running_with(pid: u32, argument: &str) -> bool {
     let exists = i32::try_from(pid)
         .ok()
         .and_then(Pid::from_raw)
         .is_some_and(|pid| test_kill_process(pid).is_ok());
-    // A process that has ended and was not waited for has no command line any more.
+    // A zombie has an empty command line.
     exists
         && std::fs::read(format!("/proc/{pid}/cmdline"))
             .is_ok_and(|line| line.split(|byte| *byte == 0).any(|word| word == argument.as_bytes()))
 }
 
-/// Waits until such a process is gone, with the last of its threads: until then its files are open and locked.
+/// Waits until a process and all its threads are gone. Until then its files are open and locked.
 pub(crate) fn wait_gone(pid: u32, argument: &str, within: Duration) -> Result<(), Error> {
     wait_until(within, &format!("the end of process {pid}"), || {
         !is_running_with(pid, argument) && !is_ending(pid)
     })
 }
 
-/// Whether a process has lost its memory, and its command line with that, but not yet all of its threads. One that has ended
-/// and was not waited for counts as one thread in state Z.
+/// Returns true if a process has released its memory, and so its command line, but still has threads. A zombie has one
+/// thread in state Z, and does not count.
 fn is_ending(pid: u32) -> bool {
     let read = |name: &str| std::fs::read_to_string(format!("/proc/{pid}/{name}")).ok();
     let (Some(line), Some(status)) = (read("cmdline"), read("status")) else {
@@ -160,16 +160,16 @@ fn is_ending(pid: u32) -> bool {
     line.is_empty() && (field("State:"), field("Threads:")) != (Some("Z"), Some("1"))
 }
 
-/// Runs a command to its end, but not longer than `within`.
+/// Runs a command to completion, with the time limit `within`.
 pub(crate) fn run(mut command: Command, within: Duration) -> Output {
     let words = std::iter::once(command.get_program()).chain(command.get_args());
-    let told = words
+    let command_line = words
         .map(|word| word.to_string_lossy().into_owned())
         .collect::<Vec<_>>()
         .join(" ");
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut output = Output {
-        command: told,
+        command: command_line,
         stdout: String::new(),
         stderr: String::new(),
         code: None,
@@ -192,7 +192,7 @@ pub(crate) fn run(mut command: Command, within: Duration) -> Output {
         .take()
         .map(|pipe| thread::spawn(move || read(pipe)));
     let ended = running.wait(within);
-    // Ends it if it still runs, so that the pipes end too.
+    // Kills the child if it is still running, which closes the pipes.
     drop(running);
     let text =
         |reader: Option<thread::JoinHandle<String>>| reader.and_then(|reader| reader.join().ok()).unwrap_or_default();
@@ -207,7 +207,7 @@ pub(crate) fn run(mut command: Command, within: Duration) -> Output {
 
 fn read(pipe: impl Read) -> String {
     let mut bytes = Vec::new();
-    // What was read before an error is still worth showing.
+    // Keeps the output that was read before an error.
     let _ = pipe.take(OUTPUT_BYTES_MAX).read_to_end(&mut bytes);
     String::from_utf8_lossy(&bytes).into_owned()
 }

@@ -1,4 +1,4 @@
-//! Where the built programs are.
+//! Locates and runs the built programs.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ pub struct Programs {
     directory: PathBuf,
 }
 
-/// How long a program may take that a test runs to its end.
+/// Time limit for a program that a test runs to completion.
 const RUN_WITHIN: Duration = Duration::from_secs(120);
 
 impl Programs {
@@ -22,10 +22,10 @@ impl Programs {
     /// `mesh` of the latest release.
     pub const RELEASED_MESH: &str = "released/mesh";
 
-    /// Finds them: in `MESHKIT_BIN_DIR`, or in the `target/<profile>` that the test itself was built into.
+    /// Finds the programs in `MESHKIT_BIN_DIR`, or else in the test's own `target/<profile>`.
     ///
     /// # Errors
-    /// When one is missing. A test that needs a program fails without it; it is never skipped.
+    /// A program is missing. A test that needs it fails and is never skipped.
     pub fn find() -> Result<Self, Error> {
         let directory = match std::env::var_os("MESHKIT_BIN_DIR") {
             Some(directory) => PathBuf::from(directory),
@@ -36,7 +36,7 @@ impl Programs {
             let path = found.path(program);
             if !path.is_file() {
                 return Err(Error::new(format!(
-                    "{} is not there. These tests drive built programs: run `cargo build --release --workspace` \
+                    "{} is missing. These tests drive built programs: run `cargo build --release --workspace` \
                      first, or name their directory in MESHKIT_BIN_DIR",
                     path.display()
                 )));
@@ -45,7 +45,7 @@ impl Programs {
         Ok(found)
     }
 
-    /// Those of a directory, whatever is in it.
+    /// Uses the programs in `directory`, without checking that they exist.
     pub fn within(directory: &Path) -> Self {
         let directory = directory.to_owned();
         Self { directory }
@@ -69,17 +69,17 @@ impl Programs {
         Ok(())
     }
 
-    /// A program's file.
+    /// Returns a program's path.
     pub fn path(&self, program: &str) -> PathBuf {
         self.directory.join(program)
     }
 
-    /// Runs `meshkit-node` with these arguments to its end.
+    /// Runs `meshkit-node` with these arguments to completion.
     pub fn node<I: IntoIterator<Item = S>, S: AsRef<OsStr>>(&self, arguments: I) -> Output {
         self.run("meshkit-node", arguments, &[], Path::new("."))
     }
 
-    /// Runs a program to its end, with these variables added to a clean environment.
+    /// Runs a program to completion, with these variables added to a clean environment.
     pub fn run<I: IntoIterator<Item = S>, S: AsRef<OsStr>>(
         &self,
         program: &str,
@@ -96,12 +96,12 @@ impl Programs {
         process::run(command, RUN_WITHIN)
     }
 
-    /// A command for a program, with nothing of the tester's own settings in its environment.
+    /// Returns a command for a program, without the inherited `MESH_*` and `MESHKIT_*` variables.
     pub fn command(&self, program: &str) -> Command {
         self.command_of(Command::new(self.path(program)))
     }
 
-    /// The same of a command that runs a program somewhere else.
+    /// Removes the inherited `MESH_*` and `MESHKIT_*` variables from a command, and turns colours off.
     pub(crate) fn command_of(&self, mut command: Command) -> Command {
         for (name, _) in std::env::vars_os() {
             let name_text = name.to_string_lossy();

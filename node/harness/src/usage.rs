@@ -1,26 +1,26 @@
-//! What processes have used, as Linux counts it in `/proc`.
+//! CPU and memory usage of processes, read from `/proc`.
 
 use std::time::Duration;
 
 use crate::{Error, error::Doing};
 
-/// `/proc` counts CPU time in hundredths of a second, on every Linux that this runs on.
+/// `/proc` counts CPU time in hundredths of a second on every supported Linux.
 const TICKS_PER_SECOND: u64 = 100;
 
-/// CPU time and memory of some processes together.
+/// Total CPU time and memory of several processes.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Usage {
-    /// User and system time since they began.
+    /// User and system time since the processes started.
     pub cpu: Duration,
-    /// Memory in use now.
+    /// Current resident memory.
     pub rss_bytes: u64,
 }
 
 impl Usage {
-    /// Of all `pids` together.
+    /// Returns the total usage of `pids`.
     ///
     /// # Errors
-    /// Where one does not run any more.
+    /// A process is no longer running.
     pub fn of(pids: &[u32]) -> Result<Self, Error> {
         let mut usage = Self::default();
         for pid in pids {
@@ -37,7 +37,7 @@ fn read(path: String) -> Result<String, Error> {
     std::fs::read_to_string(&path).doing(&path)
 }
 
-/// Fields 14 and 15; counted behind the name, which may hold anything.
+/// Sums fields 14 and 15. Counts from the end of the process name, which may contain any character.
 fn cpu(stat: &str) -> Option<Duration> {
     let (_, behind) = stat.rsplit_once(')')?;
     let mut fields = behind.split_whitespace().skip(11);
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn proc_is_read_right() {
+    fn proc_files_are_parsed() {
         let stat = "7 (a) b) S 1 7 7 0 -1 4194560 1 2 3 4 150 50 0 0 20 0 9 0 1 2 3";
         assert_eq!(cpu(stat), Some(Duration::from_secs(2)));
         assert_eq!(cpu("7 (a"), None);

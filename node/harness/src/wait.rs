@@ -1,33 +1,33 @@
-//! Waiting for what will be so, not for how long it might take.
+//! Polls for a condition with a timeout.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use crate::Error;
 
-const LOOK_EVERY: Duration = Duration::from_millis(25);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
-/// Looks until `is_so` says yes.
+/// Polls until `condition` returns true.
 ///
 /// # Errors
-/// After `within`, naming `what` was waited for.
-pub fn wait_until(within: Duration, what: &str, mut is_so: impl FnMut() -> bool) -> Result<(), Error> {
-    wait_for(within, what, || is_so().then_some(()))
+/// The timeout `within` expires. The error names `what`.
+pub fn wait_until(within: Duration, what: &str, mut condition: impl FnMut() -> bool) -> Result<(), Error> {
+    wait_for(within, what, || condition().then_some(()))
 }
 
-/// Looks until there is something, and answers it.
+/// Polls until `poll` returns a value, and returns that value.
 ///
 /// # Errors
-/// After `within`, naming `what` was waited for.
-pub fn wait_for<T>(within: Duration, what: &str, mut look: impl FnMut() -> Option<T>) -> Result<T, Error> {
+/// The timeout `within` expires. The error names `what`.
+pub fn wait_for<T>(within: Duration, what: &str, mut poll: impl FnMut() -> Option<T>) -> Result<T, Error> {
     let start = Instant::now();
     loop {
-        if let Some(found) = look() {
+        if let Some(found) = poll() {
             return Ok(found);
         }
         if start.elapsed() >= within {
-            return Err(Error::new(format!("waited {within:?} in vain for {what}")));
+            return Err(Error::new(format!("timed out after {within:?} waiting for {what}")));
         }
-        sleep(LOOK_EVERY);
+        sleep(POLL_INTERVAL);
     }
 }

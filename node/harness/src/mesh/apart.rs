@@ -18,11 +18,11 @@ pub(crate) struct ClusterPlan<'p> {
 }
 
 impl Mesh {
-    /// Starts one with a node in every place of a network, and waits until all are ready. The nodes' number is the
-    /// network's; of the options only the environment counts.
+    /// Starts a mesh with one node in each place of a network, and waits until all are ready. Uses only the environment
+    /// from `options`.
     ///
     /// # Errors
-    /// With what the programs said, when something cannot be made or a node does not become ready.
+    /// The set-up fails, or a node does not become ready. The error includes the programs' output.
     pub fn start_apart(network: Network, options: Options) -> Result<Self, Error> {
         let mut mesh = Self::set_up(ClusterPlan {
             mesh: "apart",
@@ -37,14 +37,14 @@ impl Mesh {
         Ok(mesh)
     }
 
-    /// The network that the nodes are on.
+    /// Returns the nodes' network.
     ///
     /// # Errors
-    /// When they are on this machine's own.
+    /// The nodes run on the host's network.
     pub fn network(&self) -> Result<&Network, Error> {
         self.network
             .as_ref()
-            .ok_or_else(|| Error::new("the nodes are on no network of their own"))
+            .ok_or_else(|| Error::new("the nodes run on the host's network"))
     }
 
     /// Writes a cluster's certificates and configurations. Starts nothing.
@@ -82,7 +82,7 @@ impl Mesh {
         self.programs.node(arguments).ok().map(drop)
     }
 
-    /// Begins a new mesh on empty nodes, and waits until all are ready.
+    /// Initializes a new mesh on empty nodes, and waits until all are ready.
     pub(crate) fn found(&mut self) -> Result<(), Error> {
         self.init()?;
         for node in self.ids() {

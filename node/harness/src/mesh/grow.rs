@@ -1,4 +1,4 @@
-//! Nodes that the mesh did not begin with.
+//! Adds nodes to a running mesh.
 
 use std::fs::{File, OpenOptions};
 use std::path::Path;
@@ -10,11 +10,11 @@ use crate::process::Running;
 use crate::{Error, Node, free_addresses, setup};
 
 impl Mesh {
-    /// Makes a directory, a certificate and a configuration for a node that is no member yet, on free ports. It counts
-    /// among [`Mesh::ids`] from now on, and does not run.
+    /// Creates the directory, certificate and configuration of a new node, with free ports. Adds the node to
+    /// [`Mesh::ids`], but does not start it.
     ///
     /// # Errors
-    /// When `meshkit-node certs` or the disk refuses.
+    /// `meshkit-node certs` fails, or a file cannot be written.
     pub fn new_node(&mut self, id: u64) -> Result<Node, Error> {
         let directory = self.directory.path().join(format!("node-{id}"));
         let node = self.prepare(id, &directory)?;
@@ -23,7 +23,7 @@ impl Mesh {
         Ok(node)
     }
 
-    /// The same somewhere else, and not as one of this mesh's nodes: two may have one number.
+    /// Creates a node's files in `directory` without adding it to [`Mesh::ids`]. Two such nodes may have the same id.
     ///
     /// # Errors
     /// As [`Mesh::new_node`].
@@ -33,21 +33,21 @@ impl Mesh {
         Ok(node)
     }
 
-    /// Starts a node of [`Mesh::new_node`] with `meshkit-node join`. What it prints goes to [`Mesh::joining`].
+    /// Starts a node of [`Mesh::new_node`] with `meshkit-node join`. [`Mesh::joining`] returns its output.
     ///
     /// # Errors
-    /// When it runs already, or cannot be started.
+    /// The node is already running, or cannot be started.
     pub fn join(&mut self, id: u64, token: &Path) -> Result<(), Error> {
         self.join_as(id, token, super::NODE)
     }
 
-    /// Has a node join with another program, such as [`Programs::RELEASED_NODE`](crate::Programs::RELEASED_NODE).
+    /// Joins a node with another program, such as [`Programs::RELEASED_NODE`](crate::Programs::RELEASED_NODE).
     ///
     /// # Errors
     /// As [`Mesh::join`].
     pub fn join_as(&mut self, id: u64, token: &Path, program: &str) -> Result<(), Error> {
         if self.is_running(id)? {
-            return Err(Error::new(format!("node {id} runs")));
+            return Err(Error::new(format!("node {id} is already running")));
         }
         let node = self.node(id)?.clone();
         let running = self.start_join_as(&node, token, program)?;
@@ -59,10 +59,10 @@ impl Mesh {
         Ok(())
     }
 
-    /// Starts any prepared node with `meshkit-node join`; killed when dropped.
+    /// Starts any prepared node with `meshkit-node join`. Dropping the result kills the node.
     ///
     /// # Errors
-    /// When it cannot be started.
+    /// The node cannot be started.
     pub fn start_join(&self, node: &Node, token: &Path) -> Result<Running, Error> {
         self.start_join_as(node, token, super::NODE)
     }
@@ -86,7 +86,7 @@ impl Mesh {
         Running::start(command)
     }
 
-    /// What a node that joins has printed so far.
+    /// Returns the standard output of a joining node so far.
     pub fn joining(&self, id: u64) -> String {
         let told = self.node(id).map(|node| node.config.with_file_name("join.out"));
         told.ok()
@@ -94,10 +94,10 @@ impl Mesh {
             .unwrap_or_default()
     }
 
-    /// Leaves a node out of [`Mesh::ids`] from now on: it was removed from the cluster. It is killed if it runs.
+    /// Removes a former member from [`Mesh::ids`]. Kills it if it is running.
     ///
     /// # Errors
-    /// When it cannot be killed, or the contexts cannot be written.
+    /// The node cannot be killed, or the contexts cannot be written.
     pub fn forget(&mut self, id: u64) -> Result<(), Error> {
         if self.is_running(id)? {
             self.kill(id)?;

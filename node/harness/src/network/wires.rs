@@ -1,10 +1,10 @@
-//! Distance: cables on which packets take their time.
+//! Links that add latency.
 //!
 //! ```text
 //!   port N ── bridge near N ── tap ── wirefilter ── tap ── switch
 //! ```
 //!
-//! `wirefilter` of VDE is used since not every kernel can delay packets itself.
+//! Uses VDE's `wirefilter`, because not every kernel can delay packets.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -15,21 +15,21 @@ use super::{Network, SWITCH, ip, port};
 use crate::process::Running;
 use crate::{Error, wait_until};
 
-/// The programs of VDE that are needed (Debian: `vde-switch`, `vde-wirefilter`).
+/// The required VDE programs (Debian: `vde-switch`, `vde-wirefilter`).
 const PROGRAMS: [&str; 2] = ["vde_switch", "wirefilter"];
-/// The device that makes network cards of programs. Containers often have none, and on some machines only root may open it.
+/// The device for tap interfaces. Containers often lack it, and on some machines only root may open it.
 const TUN: &str = "/dev/net/tun";
-/// How long they may take to start.
+/// Time limit for the VDE programs to start.
 const STARTS_WITHIN: Duration = Duration::from_secs(10);
 
-/// The processes that delay packets. Dropping them cuts the cables.
+/// The processes that delay packets. Dropping them cuts the links.
 #[derive(Debug)]
 pub struct Wires {
     _running: Vec<Running>,
 }
 
 impl Network {
-    /// Why packets cannot be delayed here, if so: tests that need it are left out then.
+    /// Returns the reason if this machine cannot delay packets. Tests that need latency are then skipped.
     pub fn cannot_delay() -> Option<String> {
         let path = std::env::var_os("PATH").unwrap_or_default();
         let found = |program: &&str| std::env::split_paths(&path).any(|folder| folder.join(program).is_file());
@@ -42,11 +42,10 @@ impl Network {
         opened.err().map(|error| format!("{TUN}, which VDE needs: {error}"))
     }
 
-    /// Moves the nodes apart: from now on a packet takes this long to the switch, and as long from there. So it takes twice
-    /// as long from node to node. The wires have a jitter of a tenth.
+    /// Delays each packet by `to_switch` on its way to the bridge, and again on its way from it. The jitter is 10 %.
     ///
     /// # Errors
-    /// When they cannot be made.
+    /// The links cannot be created.
     pub fn move_apart(&self, to_switch: Duration) -> Result<Wires, Error> {
         let mut running = Vec::new();
         for node in 1..=self.nodes {
@@ -71,7 +70,7 @@ impl Network {
     }
 }
 
-/// Starts a program that ends when its input does.
+/// Starts a program that exits when its standard input closes.
 fn start(program: &str, words: &[&str], last: &Path) -> Result<Running, Error> {
     let mut command = Command::new(program);
     command.args(words).arg(last).stdin(Stdio::piped());

@@ -1,4 +1,4 @@
-//! `meshkit-node dev`, and the harness that stands on it.
+//! Tests of `meshkit-node dev` and of the harness that uses it.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -17,7 +17,7 @@ fn leader(mesh: &Mesh) -> Option<u64> {
 }
 
 #[test]
-fn nodes_die_are_reported_and_come_back_by_hand() {
+fn killed_node_is_reported_and_can_be_restarted() {
     let mut mesh = Mesh::start(Options::default()).unwrap();
     mesh.mesh(["peers", "register", "p1", "--endpoint", "127.0.0.1:9001"])
         .ok()
@@ -68,7 +68,7 @@ fn nodes_die_are_reported_and_come_back_by_hand() {
 }
 
 #[test]
-fn scopes_come_with_the_tokens() {
+fn tokens_have_their_scopes() {
     let mesh = Mesh::start(Options {
         nodes: 1,
         ..Options::default()
@@ -114,11 +114,11 @@ fn the_children_die_with_dev_even_when_it_is_killed() {
             .any(|command| std::fs::read(command).is_ok_and(|line| !line.is_empty()))
     };
     assert!(alive());
-    // Dropping kills with SIGKILL: `dev` has no time to tell anybody.
+    // Dropping sends SIGKILL, so `dev` cannot stop its children itself.
     drop(dev);
     wait_until(Duration::from_secs(5), "the children's death", || !alive()).unwrap();
 
-    // What it left is deleted only when that is asked for.
+    // `dev` deletes existing data only with `--fresh`.
     let again = ["dev", "--base-port", "0", "--data-dir", data.to_str().unwrap()];
     let refused = programs.node(again).expect_code(3).unwrap();
     assert!(refused.stderr.contains("--fresh"), "{}", refused.stderr);

@@ -1,4 +1,4 @@
-//! Tests of the house's rules, of the harness, and of the node's program as it was built.
+//! Tests of the repository's conventions, of the harness, and of the built programs.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -7,7 +7,7 @@
     missing_docs
 )]
 
-// The short name under which every other package knows it.
+// The short name that the other packages use for this crate.
 extern crate meshkit_node_harness as node_harness;
 
 mod dev;

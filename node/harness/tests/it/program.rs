@@ -142,14 +142,14 @@ fn the_printed_defaults_can_be_used() {
     let lone = Lone::new();
     let defaults = lone.run(&["config", "print-default"], 0).stdout;
     fs::write(lone.path("defaults.toml"), &defaults).unwrap();
-    // The file itself is good; what it names is not on this machine.
+    // The file is valid, but the files that it names do not exist here.
     let refused = lone.run(&["--check-config", "--config", &lone.path("defaults.toml")], 2);
     assert!(!refused.stderr.contains("unknown"), "{}", refused.stderr);
     lone.run(&["--check-config", "--config", &lone.path("node.toml")], 0);
 }
 
 #[test]
-fn a_wrong_configuration_is_shown_where_it_is_wrong() {
+fn configuration_errors_show_their_position() {
     let lone = Lone::new();
     lone.configure("[raft2]\n");
     lone.refuses(2, &["unknown section `[raft2]`", "did you mean `[raft]`", "node.toml:"]);
@@ -163,16 +163,16 @@ fn a_wrong_configuration_is_shown_where_it_is_wrong() {
 }
 
 #[test]
-fn an_empty_node_waits_and_says_for_what() {
+fn empty_node_waits_and_logs_the_next_step() {
     let lone = Lone::new();
     lone.boot_until("meshkit-node init --config FILE");
-    // Having waited, it is a member to be, and no founder any more.
+    // After it has waited to be added, the node can no longer initialize a mesh.
     let refused = lone.run(&["init", "--config", &lone.path("node.toml")], 3);
     assert!(refused.stderr.contains("already"), "{}", refused.stderr);
 }
 
 #[test]
-fn a_founder_begins_its_mesh_and_finds_it_again() {
+fn initialized_node_creates_its_mesh_and_reopens_it() {
     let lone = Lone::new();
     lone.run(&["init", "--config", &lone.path("node.toml")], 0);
     lone.boot_until("the mesh is initialized");
@@ -209,7 +209,7 @@ fn damage_is_found_and_named() {
 }
 
 #[test]
-fn anothers_directory_is_refused() {
+fn directory_of_another_cluster_is_refused() {
     let lone = Lone::new();
     lone.run(&["init", "--config", &lone.path("node.toml")], 0);
     let text = fs::read_to_string(lone.path("node.toml"))

@@ -1,5 +1,5 @@
-//! Requests that wait for a second person, on built programs (M4): over every interface, and through a leader's death. By the
-//! hundred they are asked and decided in `jepsen-style-tests/` (`operators`).
+//! Two-person approvals on the built programs (M4): over every interface, and across a leader's death.
+//! `jepsen-style-tests/` (`operators`) tests hundreds of concurrent requests and decisions.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use super::{
     world::{SOON, agreed, audit, caller, client, dev_file, finished, leader, register, verify_audit, wait},
 };
 
-/// A mesh with peers that stay active, whatever else is drained.
+/// Starts a mesh with two peers that stay active, so that other peers can be drained.
 fn start(options: Options) -> Mesh {
     let mesh = Mesh::start(options).unwrap();
     for peer in ["stays-1", "stays-2"] {
@@ -38,7 +38,7 @@ fn rule(mesh: &Mesh, name: &str, who: &str) {
     wait(client(mesh, "admin").patch_config(request)).unwrap();
 }
 
-/// What a request waits as, by what the SDK says.
+/// Returns the pending approval from an SDK error.
 fn staged<T: std::fmt::Debug>(answer: Result<T, Error>) -> Approval {
     let error = answer.unwrap_err();
     error.approval().unwrap_or_else(|| panic!("{error}")).clone()
@@ -67,7 +67,7 @@ fn status(mesh: &Mesh, id: &str) -> peer::Status {
     wait(client(mesh, "read").get_peer(request)).unwrap().message.status()
 }
 
-/// What a request over any wire waits as.
+/// Returns the pending approval from a response of any wire.
 fn waits(reply: Reply) -> Value {
     if reply.grpc.is_some() {
         return reply.refused("pending_approval").json["approval"].clone();
@@ -81,8 +81,8 @@ fn waits(reply: Reply) -> Value {
 }
 
 #[test]
-fn two_people_over_every_wire() {
-    // A binding without a subject: its certificates go by their own names.
+fn approval_by_a_second_person_works_over_every_wire() {
+    // The binding has no subject, so each certificate's own name is the principal.
     let binding = r#"[{ spiffe = "spiffe://dev/client/*", scopes = ["mesh.admin"] }]"#;
     let mesh = start(Options {
         environment: vec![("MESHKIT_AUTH__BINDING".to_owned(), binding.to_owned())],
@@ -125,14 +125,14 @@ fn two_people_over_every_wire() {
         );
     }
     by_command_line(&mesh);
-    what_moved(&mesh);
-    no_way_round(&mesh);
+    changed_target_makes_approval_stale(&mesh);
+    approval_cannot_be_bypassed(&mesh);
     verify_audit(&mesh);
     agreed(&mesh);
     mesh.stop().unwrap();
 }
 
-/// The same by the command line: exit 0, what it waits as, and the trail with both people in it.
+/// Approves a drain with the CLI: the request exits with 0 and prints the approval. The trail names both people.
 fn by_command_line(mesh: &Mesh) {
     register(mesh, "typed");
     let asked = mesh
@@ -157,7 +157,7 @@ fn by_command_line(mesh: &Mesh) {
         .mesh_as("admin2", ["approvals", "approve", id, "--yes", "--reason", "seen"])
         .ok()
         .unwrap();
-    assert!(approved.stdout.contains("is carried out"), "{}", approved.stdout);
+    assert!(approved.stdout.contains("was applied"), "{}", approved.stdout);
     let trail = mesh
         .mesh(["audit", "list", "--target", "peer/typed", "-o", "json"])
         .ok()
@@ -181,8 +181,8 @@ fn by_command_line(mesh: &Mesh) {
     assert!(said.contains(&("dev-admin-2", "dev-operator", "APPLIED")), "{said:?}");
 }
 
-/// What was changed since is not carried out, and ends by itself.
-fn what_moved(mesh: &Mesh) {
+/// If the target changed after the request, the approval is stale: it is not applied, and it ends automatically.
+fn changed_target_makes_approval_stale(mesh: &Mesh) {
     register(mesh, "moved");
     let taken = staged(drain(&client(mesh, "operate"), "moved", ""));
     mesh.mesh(["peers", "label", "moved", "rack=r9"]).ok().unwrap();
@@ -199,9 +199,9 @@ fn what_moved(mesh: &Mesh) {
     assert_eq!(late.code(), "approval_stale", "as before it was ended");
 }
 
-/// Whatever reaches a protected effect waits like the plain request for it, and a certificate of the requester's own is no
-/// second person.
-fn no_way_round(mesh: &Mesh) {
+/// Indirect ways to a protected effect need approval too. The requester's own certificate does not count as a second
+/// person.
+fn approval_cannot_be_bypassed(mesh: &Mesh) {
     mesh.mesh_as("admin", ["namespaces", "create", "orders", "--shards", "4", "--wait"])
         .ok()
         .unwrap();
@@ -245,9 +245,10 @@ fn no_way_round(mesh: &Mesh) {
         .ok();
 }
 
-/// The leader dies between the request and the approval, and again right after: nothing is lost, nothing happens twice.
+/// The leader dies between request and approval, and again right after the approval. The change is applied exactly
+/// once.
 #[test]
-fn a_leader_dies_between_request_and_approval() {
+fn approval_is_applied_once_across_leader_deaths() {
     let mut mesh = start(Options::default());
     rule(&mesh, "approvals.peers.drain", "operator");
     for peer in ["p1", "p2"] {
@@ -257,7 +258,7 @@ fn a_leader_dies_between_request_and_approval() {
     let dead = leader(&mesh);
     mesh.kill(dead).unwrap();
     let again = staged(drain(&client(&mesh, "operate"), "p1", "ask"));
-    assert_eq!(again, taken, "the stored answer, of another leader");
+    assert_eq!(again, taken, "the new leader returns the stored response");
     let admin = client(&mesh, "admin");
     let request = ApproveApprovalRequest {
         id: taken.id.clone(),
@@ -287,7 +288,7 @@ fn a_leader_dies_between_request_and_approval() {
 
 const RUNBOOK: &str = "approve-a-change.md";
 
-/// Types commands of the runbook as one of its people, and answers what they print.
+/// Runs commands of the runbook as `who`, and returns their output.
 fn typed(mesh: &Mesh, who: &str, commands: &[String]) -> String {
     let asks = ["approvals approve", "peers drain", "members remove"];
     let script: String = commands
@@ -319,7 +320,7 @@ fn typed(mesh: &Mesh, who: &str, commands: &[String]) -> String {
     out.into_owned()
 }
 
-/// An approval gives leave to change the members; the change is made when the requester asks again.
+/// An approval only permits a membership change. The change is made when the requester repeats the request.
 #[test]
 fn members_change_once_two_admins_have_agreed() {
     let mesh = start(Options::default());
@@ -336,15 +337,15 @@ fn members_change_once_two_admins_have_agreed() {
     assert!(approved.contains("dev-admin repeats the request"), "{approved}");
     assert!(members().contains("node/3"), "nothing is done by the approval itself");
     let removed = one("admin", again);
-    assert!(removed.contains("removed for good"), "{removed}");
+    assert!(removed.contains("removed permanently"), "{removed}");
     assert!(!members().contains("node/3"));
     mesh.mesh(["audit", "verify"]).ok().unwrap();
     mesh.stop().ok();
 }
 
-/// What the runbook says to type, typed by the people whom it names.
+/// Runs each command of the runbook as the person that the runbook names.
 #[test]
-fn the_runbook() {
+fn approval_runbook_works() {
     let mesh = start(Options::default());
     for peer in ["edge-1", "edge-2"] {
         register(&mesh, peer);
@@ -355,7 +356,7 @@ fn the_runbook() {
     assert!(asked.contains("waits for approval"), "{asked}");
     let decided = play("admin2", "Look, and decide");
     assert!(
-        decided.contains("is carried out") && decided.contains("-> draining"),
+        decided.contains("was applied") && decided.contains("-> draining"),
         "{decided}"
     );
     let back = play("operate", "Take back");
@@ -370,7 +371,7 @@ fn the_runbook() {
         .iter()
         .find(|item| item.name == "approvals.peers.drain")
         .unwrap();
-    assert_eq!(rule.choice, "admin", "until somebody agrees");
+    assert_eq!(rule.choice, "admin", "the rule stays until the change is approved");
     let trail = play("admin", "Who did what");
     assert!(
         trail.contains("dev-admin-2") && trail.contains("dev-operator"),
@@ -379,9 +380,9 @@ fn the_runbook() {
     mesh.stop().unwrap();
 }
 
-/// Requests run out by the mesh's own clock, through the loop that ends them.
+/// The expiry controller ends pending requests by mesh time.
 #[test]
-fn a_request_runs_out() {
+fn pending_request_expires() {
     let mesh = start(Options {
         nodes: 1,
         ..Options::default()
@@ -396,7 +397,7 @@ fn a_request_runs_out() {
         wait(sdk.get_approval(request)).is_ok_and(|answer| answer.message.status() == approval::Status::Expired)
     };
     assert!(!ended());
-    wait_until(Duration::from_secs(90), "the request to run out", ended).unwrap();
+    wait_until(Duration::from_secs(90), "the request to expire", ended).unwrap();
     let late = approve(&client(&mesh, "admin"), &taken.id).unwrap_err();
     assert_eq!(late.code(), "approval_expired");
     mesh.stop().unwrap();

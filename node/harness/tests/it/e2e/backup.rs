@@ -1,4 +1,4 @@
-//! Backups, restoring them, and going on after a majority is lost (M5): by the commands of the runbooks, on built programs.
+//! Backup, restore, and recovery from a lost quorum (M5), with the runbooks' commands on the built programs.
 
 use std::{
     fs,
@@ -24,7 +24,7 @@ use super::{
     },
 };
 
-/// Signed often, so that there are checkpoints in a backup.
+/// Signs checkpoints often, so that a backup contains some.
 fn options() -> Options {
     let often = |name: &str, value: &str| (format!("MESHKIT_{name}"), value.to_owned());
     Options {
@@ -33,7 +33,7 @@ fn options() -> Options {
     }
 }
 
-/// The console commands of a runbook under one heading.
+/// Returns the console commands under one heading of a runbook.
 fn commands(runbook: &str, heading: &str) -> Vec<String> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../../docs/runbooks")
@@ -53,7 +53,7 @@ fn commands(runbook: &str, heading: &str) -> Vec<String> {
     found
 }
 
-/// Types a command in the directory that `dev` made.
+/// Runs a shell command in the directory of `dev`.
 pub fn typed(mesh: &Mesh, command: &str, variables: &[(&str, &str)]) -> Output {
     let programs = mesh.programs().path("mesh").parent().unwrap().to_owned();
     let path = std::env::join_paths([programs.as_path(), Path::new("/usr/bin"), Path::new("/bin")]).unwrap();
@@ -88,7 +88,7 @@ fn dev(mesh: &Mesh) -> PathBuf {
     mesh.info().ca.parent().unwrap().to_owned()
 }
 
-/// Registers peers without pause, until it is dropped.
+/// Registers peers continuously until it is dropped.
 struct Load {
     stop: Arc<AtomicBool>,
     acknowledged: Arc<Mutex<Vec<String>>>,
@@ -138,7 +138,7 @@ fn verified(mesh: &Mesh, file: &Path) -> Value {
 }
 
 #[test]
-fn a_backup_is_taken_under_load_and_damage_is_named() {
+fn backup_under_load_verifies_and_damage_is_located() {
     let mesh = Mesh::start(options()).unwrap();
     let load = Load::start(&mesh, 4);
     wait_until(SOON, "some writes", || load.count() > 100).unwrap();
@@ -150,7 +150,7 @@ fn a_backup_is_taken_under_load_and_damage_is_named() {
         verified(&mesh, &first)["checkpoints"] != 0
     };
     wait_until(SOON, "a checkpoint", signed).unwrap();
-    // From leader and followers alike: everything that was acknowledged before is in it.
+    // A backup from the leader or a follower contains every write that was acknowledged before.
     for node in mesh.ids() {
         let file = mesh.scratch().join(format!("from-{node}.backup"));
         let before = load.count();
@@ -191,7 +191,7 @@ fn a_backup_is_taken_under_load_and_damage_is_named() {
     mesh.stop().unwrap();
 }
 
-/// The same file over HTTP/1.1 and HTTP/2, without a length, and with no secret in it.
+/// REST streams the backup over HTTP/1.1 and HTTP/2, without a content length and without secrets.
 fn over_rest(mesh: &Mesh) {
     for wire in [Wire::H1, Wire::H2] {
         let file = mesh.scratch().join(unique("rest"));
@@ -216,7 +216,7 @@ fn download(mesh: &Mesh, node: u64, wire: Wire) -> Vec<u8> {
     answer.body.to_vec()
 }
 
-/// Damage anywhere ends in exit code 1 and the place of it.
+/// `backup verify` exits with 1 and reports the offset of the damage.
 fn named(mesh: &Mesh) {
     let file = mesh.scratch().join("from-1.backup");
     let good = fs::read(&file).unwrap();
@@ -252,7 +252,7 @@ fn named(mesh: &Mesh) {
         .unwrap();
 }
 
-/// A file that is there stays, unless it is meant; nothing half is left behind.
+/// An existing file is replaced only with `--force`. A failed backup leaves no partial file.
 fn refused(mesh: &Mesh) {
     let file = mesh.scratch().join("kept.backup");
     fs::write(&file, "mine").unwrap();
@@ -276,7 +276,7 @@ fn refused(mesh: &Mesh) {
         .unwrap();
 }
 
-/// Ctrl-C while a backup arrives leaves nothing: a node that hears of nobody and never answers makes it last.
+/// Ctrl-C during a backup leaves no file. An endpoint that never responds keeps the command running.
 fn interrupted(mesh: &Mesh) {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let file = mesh.scratch().join("interrupted.backup");
@@ -297,7 +297,7 @@ fn interrupted(mesh: &Mesh) {
     assert!(!part.exists() && !file.exists());
 }
 
-/// A cluster that a mesh is restored into: configurations beside those of `dev`, its own ports.
+/// The target cluster of a restore. Its configuration is next to that of `dev`, with its own ports.
 pub struct Restored {
     name: &'static str,
     api: Vec<String>,
@@ -360,7 +360,7 @@ impl Restored {
         dev(mesh).join(self.name).join("context.toml").display().to_string()
     }
 
-    /// Starts a node; it is killed when this is dropped.
+    /// Starts a node. Dropping `self` kills it.
     pub fn start(&mut self, mesh: &Mesh, node: usize) {
         let directory = Self::directory(mesh, self.name, node);
         let log = fs::File::options()
@@ -388,7 +388,7 @@ impl Restored {
         Caller::new(&api, Wire::H2, tls(mesh)).bearer(&mesh.info().tokens.admin)
     }
 
-    /// Waits until each node says that all of them answer.
+    /// Waits until each node reports a quorum and all members.
     pub fn wait_ready(&self, mesh: &Mesh) {
         let all = self.api.len();
         wait_until(SOON, "the restored cluster", || {
@@ -405,12 +405,12 @@ impl Restored {
     }
 }
 
-/// All peers as a mesh shows them: versions, ETags and times too.
+/// Returns the listed peers, including versions, ETags and times.
 fn peers(output: Output) -> Value {
     output.ok().unwrap().json().unwrap()["items"].clone()
 }
 
-/// What is known of the source when its backup was taken.
+/// The state of the source mesh at the time of its backup.
 struct Source {
     revision: u64,
     digest: String,
@@ -438,7 +438,7 @@ fn a_whole_cluster_is_restored_and_equals_its_source() {
     admin.send("POST", "/meshkit/peers", &keyed).ok();
     let session = caller(&mesh, 1, Wire::H2, "read").call("BeginSession", json!({})).ok();
     let source = take(&mesh);
-    // What comes later is not in it.
+    // Later writes are not in the backup.
     for _ in 0..3 {
         register(&mesh, &unique("later"));
     }
@@ -456,7 +456,7 @@ fn a_whole_cluster_is_restored_and_equals_its_source() {
     for command in before {
         typed(&mesh, command, &variables).ok().unwrap();
     }
-    unfit(&mesh, &restored);
+    unfit_backups_are_refused(&mesh, &restored);
     let done = typed(&mesh, restore, &variables).ok().unwrap();
     assert!(done.stdout.contains("mesh auth revocations"), "{done:?}");
     let again = typed(&mesh, restore, &variables).expect_code(3).unwrap();
@@ -481,17 +481,18 @@ fn a_whole_cluster_is_restored_and_equals_its_source() {
         "Check",
         &[("NEW", restored.name), ("MESH_CONTEXT", &context)],
     );
-    goes_on(&mesh, &mut restored, &source);
+    check_restored_mesh_serves(&mesh, &mut restored, &source);
     drop(restored);
 }
 
-/// Plays the runbook up to the file, and notes what the source is at that revision.
+/// Takes a backup by the runbook, and records the source's state at that revision.
 fn take(mesh: &Mesh) -> Source {
     let cursor_before = cursor(&caller(mesh, 1, Wire::H2, "read"));
     play(mesh, RUNBOOK, "Take one", &[]);
     play(mesh, RUNBOOK, "Check it", &[]);
     let file = dev(mesh).join("mesh.backup");
-    // The signed checkpoint that follows a backup takes a revision too: asked until nothing came in between.
+    // The signed checkpoint after a backup takes a revision too. Retries until backup and status have the same
+    // revision.
     let found = wait_for(SOON, "a backup of what the nodes say they are", || {
         mesh.mesh(["backup", "save", file.to_str().unwrap(), "--force"])
             .ok()
@@ -529,8 +530,8 @@ fn cursor(caller: &Caller) -> String {
     page.str("nextCursor").to_owned()
 }
 
-/// What is no backup for this configuration is refused, and leaves the directory as it was.
-fn unfit(mesh: &Mesh, restored: &Restored) {
+/// `restore` refuses a backup that does not fit the configuration, and leaves the directory unchanged.
+fn unfit_backups_are_refused(mesh: &Mesh, restored: &Restored) {
     let first = Restored::directory(mesh, restored.name, 1);
     let restore = |config: &str, backup: &str, more: &str| {
         let command = format!("meshkit-node restore --config {config} --backup {backup} {more}");
@@ -579,7 +580,7 @@ fn unfit(mesh: &Mesh, restored: &Restored) {
         "has, or had, a cluster",
     );
 
-    // Whatever is in the directory stays there.
+    // `restore` keeps existing files in the directory.
     fs::create_dir(first.join("data")).unwrap();
     fs::write(first.join("data/thesis"), "mine").unwrap();
     let full = restore(&config, "mesh.backup", confirm).expect_code(3).unwrap();
@@ -590,7 +591,7 @@ fn unfit(mesh: &Mesh, restored: &Restored) {
     fs::create_dir_all(first.join("data/lost+found")).unwrap();
 }
 
-/// The same records, the same history, and the restore after it.
+/// The restored mesh has the source's records and history, followed by the record of the restore.
 fn equals(mesh: &Mesh, restored: &Restored, source: &Source) {
     assert_eq!(peers(restored.mesh(mesh, "peers list -o json")), source.peers);
     let trail = restored.caller(mesh, 2).get("/meshkit/audit?limit=1000").ok();
@@ -608,7 +609,7 @@ fn equals(mesh: &Mesh, restored: &Restored, source: &Source) {
     assert_eq!(first["reason"], "site lost", "{first}");
     assert_eq!(first["previousHash"].as_str(), Some(source.chain.as_str()), "{first}");
 
-    // A backup of the restored mesh holds together over the fork, and nothing was lost by the way.
+    // A backup of the restored mesh verifies across the fork, and has the whole history.
     let file = mesh.scratch().join("again.backup");
     restored
         .mesh(mesh, &format!("backup save {}", file.display()))
@@ -624,8 +625,9 @@ fn equals(mesh: &Mesh, restored: &Restored, source: &Source) {
     assert_eq!(document["firstRevision"], 1, "{document}");
 }
 
-/// Tokens from before are good, those from after are told; it takes writes, signs, and survives the loss of its founder.
-fn goes_on(mesh: &Mesh, restored: &mut Restored, source: &Source) {
+/// Cursors from before the backup work, and later ones get `diverged`. The mesh takes writes, signs checkpoints, and
+/// survives the loss of its first node.
+fn check_restored_mesh_serves(mesh: &Mesh, restored: &mut Restored, source: &Source) {
     let page = |cursor: &str| {
         restored
             .caller(mesh, 3)
@@ -665,7 +667,7 @@ fn goes_on(mesh: &Mesh, restored: &mut Restored, source: &Source) {
     })
     .unwrap();
 
-    // The founder starts again as any node, and the others do without it meanwhile.
+    // The first node restarts like any other. The others serve meanwhile.
     let mut founder = restored.nodes.remove(0);
     founder.signal(Signal::KILL).unwrap();
     founder.wait(SOON).unwrap();
@@ -694,13 +696,13 @@ fn goes_on(mesh: &Mesh, restored: &mut Restored, source: &Source) {
 const LOST: &str = "recover-lost-quorum.md";
 
 #[test]
-fn one_node_goes_on_after_a_majority_is_lost_and_the_cluster_grows_again() {
+fn one_node_recovers_from_a_lost_quorum_and_the_cluster_grows_again() {
     let mut mesh = Mesh::start(options()).unwrap();
     let kept: Vec<_> = (0..10).map(|_| register(&mesh, &unique("kept")).id).collect();
     agreed(&mesh);
     let left = follower(&mesh);
     let others: Vec<u64> = mesh.ids().into_iter().filter(|node| *node != left).collect();
-    // It falls behind before the others are lost: what they acknowledge now is gone with them.
+    // The surviving node falls behind first, so it lacks the writes that the lost nodes acknowledge now.
     mesh.kill(left).unwrap();
     let lost: Vec<_> = (0..5).map(|_| register(&mesh, &unique("lost")).id).collect();
     let cursor_of_lost = cursor(&caller(&mesh, others[0], Wire::H2, "read"));
@@ -730,12 +732,12 @@ fn one_node_goes_on_after_a_majority_is_lost_and_the_cluster_grows_again() {
     for node in &others {
         mesh.kill(*node).unwrap();
     }
-    // One of them comes back later with what it had; the other's disk is gone.
+    // One lost node returns later with its data. The other's disk is gone.
     fs::remove_dir_all(&mesh.node(others[1]).unwrap().data).unwrap();
 
     let said = recover(&mesh, "").expect_code(2).unwrap();
     assert!(
-        said.stdout.contains("LOST is what") && said.stderr.contains("nothing was changed"),
+        said.stdout.contains("LOST: any writes") && said.stderr.contains("nothing was changed"),
         "{said:?}"
     );
     assert!(
@@ -774,7 +776,7 @@ fn one_node_goes_on_after_a_majority_is_lost_and_the_cluster_grows_again() {
     }
     mesh.wait_ready(left, SOON).unwrap();
     play(&mesh, LOST, "Check", &variables);
-    what_was_kept(&mesh, &kept, &lost, &cursor_of_lost);
+    check_kept_writes(&mesh, &kept, &lost, &cursor_of_lost);
     is_refused(&mesh, &returning.config, left);
 
     for number in ["4", "5"] {
@@ -786,8 +788,8 @@ fn one_node_goes_on_after_a_majority_is_lost_and_the_cluster_grows_again() {
     mesh.stop().unwrap();
 }
 
-/// All that the node had ever received, none of what it had not, and whoever saw that is told.
-fn what_was_kept(mesh: &Mesh, kept: &[String], lost: &[String], cursor_of_lost: &str) {
+/// The mesh has exactly the writes that the survivor received. A cursor from the lost history gets `diverged`.
+fn check_kept_writes(mesh: &Mesh, kept: &[String], lost: &[String], cursor_of_lost: &str) {
     let now = peers(mesh.mesh(["peers", "list", "-o", "json"]));
     let ids: Vec<_> = now
         .as_array()
@@ -818,7 +820,7 @@ fn what_was_kept(mesh: &Mesh, kept: &[String], lost: &[String], cursor_of_lost: 
     assert_eq!(at.get("/meshkit/status").ok().json["epoch"], 2);
 }
 
-/// A lost node that comes back with its old directory is kept out, and does no harm.
+/// A lost node that returns with its old data is refused, and does not disturb the mesh.
 fn is_refused(mesh: &Mesh, config: &Path, left: u64) {
     let log = mesh.scratch().join("returning.log");
     let mut command = mesh.programs().command("meshkit-node");
@@ -835,7 +837,7 @@ fn is_refused(mesh: &Mesh, config: &Path, left: u64) {
     })
     .unwrap();
     register(mesh, &unique("undisturbed"));
-    // It is told by one of the three that it knows, and finds nobody else.
+    // Of the three members that it knows, one reports its removal, and it reaches no other.
     assert_eq!(returning.wait(SOON).unwrap().code(), Some(6));
     let said = fs::read_to_string(&log).unwrap();
     let last = said.lines().last().unwrap();

@@ -1,6 +1,6 @@
-//! What bad input gets: each its documented code, nothing changed, nothing lost, the others served meanwhile.
+//! Bad input gets its documented error code, changes nothing, and does not disturb other clients.
 //!
-//! Good requests that a test needs are sent as `admin2`; whatever anybody else changed here would be a fault.
+//! Tests send their valid requests as `admin2`, so a change by any other principal is a bug.
 
 use std::{
     io::Write,
@@ -26,24 +26,24 @@ use super::{
 on_one_mesh! {
     stable_leader;
     malformed_fields_are_named,
-    malformed_ids_reach_nothing,
+    malformed_ids_are_refused,
     unknown_fields_and_broken_json_are_refused,
     other_content_types_are_refused,
     bodies_over_the_limit_are_refused,
     idempotency_keys_expire,
-    tokens_that_prove_nothing,
-    certificates_that_prove_nothing,
-    certificates_stand_for_whom_they_are_bound_to,
-    headers_of_the_nodes_are_taken_from_nodes_alone,
-    nodes_of_a_later_release_may_say_more_of_a_caller,
-    wild_connections_hurt_nobody,
+    invalid_tokens_are_refused,
+    invalid_certificates_are_refused,
+    node_certificate_has_no_operator_scope,
+    forwarding_header_is_accepted_only_from_nodes,
+    forwarding_header_may_have_unknown_fields,
+    misbehaving_connections_do_not_disturb_other_clients,
 }
 
 fn at(mesh: &Mesh, wire: Wire) -> Caller {
     caller(mesh, leader(mesh), wire, "admin")
 }
 
-/// Makes a peer, as the one person who changes things here.
+/// Registers a peer as `admin2`.
 fn made(mesh: &Mesh) -> String {
     let id = unique("bad");
     caller(mesh, leader(mesh), Wire::H2, "admin2")
@@ -52,7 +52,7 @@ fn made(mesh: &Mesh) -> String {
     id
 }
 
-/// Nobody but `admin2` and the nodes themselves changed anything, ever.
+/// Asserts that only `admin2` and the system changed anything.
 fn nothing_changed(mesh: &Mesh) {
     for record in audit(mesh) {
         let good = record.actor == "dev-admin-2" || record.actor.starts_with("system:");
@@ -129,7 +129,7 @@ fn malformed_fields_are_named(mesh: &Mesh) {
     nothing_changed(mesh);
 }
 
-fn malformed_ids_reach_nothing(mesh: &Mesh) {
+fn malformed_ids_are_refused(mesh: &Mesh) {
     for id in [
         "UPPER",
         "-a",
@@ -203,7 +203,7 @@ fn unknown_fields_and_broken_json_are_refused(mesh: &Mesh) {
             "{\"reason\": \"\\ud800\"}",
         ] {
             if body.is_empty() {
-                // No body says nothing, which a PATCH may.
+                // A PATCH may have an empty body.
                 continue;
             }
             at.raw("PATCH", &path, "application/json", body.to_owned())
@@ -219,7 +219,7 @@ fn unknown_fields_and_broken_json_are_refused(mesh: &Mesh) {
         let deep = format!("{{\"labels\": {}{}}}", "[".repeat(100_000), "]".repeat(100_000));
         at.raw("PATCH", &path, "application/json", deep)
             .refused("invalid_argument");
-        // The path and the body name the record; they have to agree.
+        // The ids in the path and in the body must match.
         at.send("PATCH", &path, &json!({ "id": "another", "labels": { "a": "1" } }))
             .refused("invalid_argument");
     }
@@ -243,7 +243,7 @@ fn other_content_types_are_refused(mesh: &Mesh) {
                 .raw("POST", &path, kind, "{}")
                 .refused("unsupported_media_type");
         }
-        // A body must say what it is.
+        // A body needs a content type.
         at(mesh, wire)
             .raw("POST", &path, "", "{\"reason\": \"x\"}")
             .refused("unsupported_media_type");
@@ -254,7 +254,7 @@ fn other_content_types_are_refused(mesh: &Mesh) {
 fn bodies_over_the_limit_are_refused(mesh: &Mesh) {
     let id = made(mesh);
     let path = format!("/meshkit/peers/{id}");
-    // Just above the limit, and far more than is read away.
+    // One size is just above the limit. The other is far more than the server drains.
     for size in [1 << 20, 8 << 20] {
         let body = format!("{{\"reason\": \"{}\"}}", "x".repeat(size));
         for wire in [Wire::H1, Wire::H2] {
@@ -263,7 +263,7 @@ fn bodies_over_the_limit_are_refused(mesh: &Mesh) {
                     let refused = reply.refused("too_large");
                     assert!(refused.str("limit").contains("1048576"), "{refused:?}");
                 }
-                // Who goes on sending after the answer may find the connection closed.
+                // If the client keeps sending after the response, the server may close the connection.
                 Err(error) => assert!(size > 4 << 20, "{error}"),
             }
         }
@@ -282,7 +282,7 @@ fn bodies_over_the_limit_are_refused(mesh: &Mesh) {
     nothing_changed(mesh);
 }
 
-/// M2: a ULID says when it was made; one that is older than what is remembered is refused, not applied again.
+/// M2: a ULID contains its creation time. A key that is older than the retention is refused, not applied again.
 fn idempotency_keys_expire(mesh: &Mesh) {
     let id = made(mesh);
     let ago = |seconds: u64| ulid::Ulid::from_datetime(SystemTime::now() - Duration::from_secs(seconds)).to_string();
@@ -306,7 +306,7 @@ fn idempotency_keys_expire(mesh: &Mesh) {
     nothing_changed(mesh);
 }
 
-/// What a token says, signed with a key of one's own or of the mesh.
+/// Returns a token with modified claims, signed with `key`.
 pub fn token(mesh: &Mesh, key: &Path, change: impl FnOnce(&mut Value)) -> String {
     let now = SystemTime::now()
         .duration_since(SystemTime::UNIX_EPOCH)
@@ -321,7 +321,7 @@ pub fn token(mesh: &Mesh, key: &Path, change: impl FnOnce(&mut Value)) -> String
     jsonwebtoken::encode(&Header::new(Algorithm::ES256), &claims, &key).unwrap()
 }
 
-fn tokens_that_prove_nothing(mesh: &Mesh) {
+fn invalid_tokens_are_refused(mesh: &Mesh) {
     let id = made(mesh);
     let ours = dev_file(mesh, "jwt.key");
     let foreign = mesh.scratch().join(unique("foreign"));
@@ -359,7 +359,7 @@ fn tokens_that_prove_nothing(mesh: &Mesh) {
         ),
         (
             "other issuer",
-            token(mesh, &ours, |claims| claims["iss"] = "nobody".into()),
+            token(mesh, &ours, |claims| claims["iss"] = "other-issuer".into()),
             "unauthenticated",
         ),
         (
@@ -405,7 +405,7 @@ fn tokens_that_prove_nothing(mesh: &Mesh) {
         }
     }
     for wire in Wire::ALL {
-        let nobody = Caller::new(&mesh.node(leader(mesh)).unwrap().api, wire, tls(mesh));
+        let anonymous = Caller::new(&mesh.node(leader(mesh)).unwrap().api, wire, tls(mesh));
         for method in proto::methods::all() {
             let fields = if method.input.get_field_by_name("id").is_some() {
                 json!({ "id": 1 })
@@ -421,9 +421,9 @@ fn tokens_that_prove_nothing(mesh: &Mesh) {
             } else {
                 json!({ "id": id })
             };
-            nobody.call(&method.name, fields).refused("unauthenticated");
+            anonymous.call(&method.name, fields).refused("unauthenticated");
         }
-        nobody
+        anonymous
             .clone()
             .with("authorization", "Basic YTpi")
             .call("GetPeer", json!({ "id": id }))
@@ -432,7 +432,7 @@ fn tokens_that_prove_nothing(mesh: &Mesh) {
     nothing_changed(mesh);
 }
 
-/// A certificate and its key, made offline.
+/// Issues a certificate offline, and returns it with its key.
 pub fn issued(mesh: &Mesh, what: &[&str]) -> (Vec<u8>, Vec<u8>) {
     let out = mesh.scratch().join(unique("issued"));
     let mut arguments: Vec<String> = ["certs"].iter().chain(what).map(|word| (*word).to_owned()).collect();
@@ -444,7 +444,7 @@ pub fn issued(mesh: &Mesh, what: &[&str]) -> (Vec<u8>, Vec<u8>) {
     )
 }
 
-/// The paths of another authority of the same name.
+/// Creates another CA with the same name, and returns its paths.
 pub fn foreign_ca(mesh: &Mesh) -> (PathBuf, PathBuf) {
     let out = mesh.scratch().join(unique("foreign-ca"));
     mesh.programs()
@@ -461,7 +461,7 @@ pub fn foreign_ca(mesh: &Mesh) -> (PathBuf, PathBuf) {
     (out.with_extension("crt"), out.with_extension("key"))
 }
 
-fn certificates_that_prove_nothing(mesh: &Mesh) {
+fn invalid_certificates_are_refused(mesh: &Mesh) {
     let id = made(mesh);
     let ours = std::fs::read(&mesh.info().ca).unwrap();
     let (foreign_ca, foreign_key) = foreign_ca(mesh);
@@ -481,13 +481,13 @@ fn certificates_that_prove_nothing(mesh: &Mesh) {
         let caller = Caller::new(api, wire, Tls::new(&ours, Some((&cert, &key))));
         let error = caller.try_call("GetPeer", json!({ "id": id })).unwrap_err();
         assert!(!error.contains("no answer in time"), "{error}");
-        // A good token does not make up for it: the handshake comes first.
+        // A valid token does not help, because the handshake fails first.
         let error = caller
             .bearer(&mesh.info().tokens.admin)
             .try_call("GetPeer", json!({ "id": id }))
             .unwrap_err();
         assert!(!error.contains("no answer in time"), "{error}");
-        // One of ours, but bound to nobody.
+        // A certificate from the mesh's CA that has no binding.
         let ca_key = dev_file(mesh, "ca.key");
         let known: Vec<&str> = client
             .into_iter()
@@ -503,14 +503,14 @@ fn certificates_that_prove_nothing(mesh: &Mesh) {
         let refused = unbound.call("GetPeer", json!({ "id": id })).refused("unauthenticated");
         assert!(refused.str("detail").contains("client/ops"), "{refused:?}");
     }
-    // And the other way round: who trusts another authority does not speak to us at all.
+    // A client that trusts only another CA does not connect.
     let stranger = Caller::new(api, Wire::H2, Tls::new(&std::fs::read(foreign_ca).unwrap(), None));
     assert!(stranger.try_call("GetPeer", json!({ "id": id })).is_err());
     nothing_changed(mesh);
 }
 
-/// A node's own certificate is no operator's: it may carry for others, and asks for nothing itself.
-fn certificates_stand_for_whom_they_are_bound_to(mesh: &Mesh) {
+/// A node's certificate may forward requests for clients, but has no scopes itself.
+fn node_certificate_has_no_operator_scope(mesh: &Mesh) {
     let id = made(mesh);
     let ours = std::fs::read(&mesh.info().ca).unwrap();
     let node = mesh.node(1).unwrap().config.parent().unwrap().to_owned();
@@ -530,8 +530,8 @@ fn certificates_stand_for_whom_they_are_bound_to(mesh: &Mesh) {
     nothing_changed(mesh);
 }
 
-/// What a node says of a caller that it carries a request for counts from nodes alone.
-fn headers_of_the_nodes_are_taken_from_nodes_alone(mesh: &Mesh) {
+/// The forwarding header is accepted only from nodes.
+fn forwarding_header_is_accepted_only_from_nodes(mesh: &Mesh) {
     use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
     let id = made(mesh);
     let claim = json!({
@@ -541,14 +541,16 @@ fn headers_of_the_nodes_are_taken_from_nodes_alone(mesh: &Mesh) {
     for wire in Wire::ALL {
         let reader = caller(mesh, leader(mesh), wire, "read").with("mesh-forwarded", &claim);
         reader.call("DrainPeer", json!({ "id": id })).refused("scope_missing");
-        let nobody = reader.without("authorization");
-        nobody.call("DrainPeer", json!({ "id": id })).refused("unauthenticated");
+        let anonymous = reader.without("authorization");
+        anonymous
+            .call("DrainPeer", json!({ "id": id }))
+            .refused("unauthenticated");
     }
     nothing_changed(mesh);
 }
 
-/// A forwarding node may name members that this release does not know, unless they have to be understood.
-fn nodes_of_a_later_release_may_say_more_of_a_caller(mesh: &Mesh) {
+/// A forwarding node may send fields that this release does not know, unless it marks them as critical.
+fn forwarding_header_may_have_unknown_fields(mesh: &Mesh) {
     use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
     let (id, leads) = (made(mesh), leader(mesh));
     let other = mesh.ids().into_iter().find(|node| *node != leads).unwrap();
@@ -575,8 +577,8 @@ fn nodes_of_a_later_release_may_say_more_of_a_caller(mesh: &Mesh) {
     assert_eq!(refused.str("field"), "mesh-forwarded", "{refused:?}");
 }
 
-/// Garbage, silence, half requests and floods: those who ask properly are served all the while, and in time.
-fn wild_connections_hurt_nobody(mesh: &Mesh) {
+/// Valid clients are served in time during garbage, silent connections, partial requests and floods.
+fn misbehaving_connections_do_not_disturb_other_clients(mesh: &Mesh) {
     let id = made(mesh);
     let addresses: Vec<String> = mesh
         .ids()
@@ -636,7 +638,7 @@ fn wild_connections_hurt_nobody(mesh: &Mesh) {
         (&last.json["labels"]["n"], &last.json["version"]),
         (&json!("59"), &json!(61))
     );
-    // Silence is not waited for.
+    // The server closes silent connections.
     for stream in &mut silent {
         let _ = stream.write_all(b"too late");
     }

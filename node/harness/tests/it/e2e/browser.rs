@@ -1,6 +1,6 @@
-//! A real browser's `EventSource`: it trades a token for a cookie, watches, and when its node is killed finds its way back
-//! by itself, by `Last-Event-ID`, without a gap and without a repeat (S3). Runs where Chromium is; `scripts/browser.sh`
-//! installs it and runs this.
+//! A real browser's `EventSource` exchanges a token for a cookie, and watches (S3). After its node is killed, it
+//! resumes by `Last-Event-ID` without a gap or a duplicate. Needs Chromium: `scripts/browser.sh` installs it and runs
+//! these tests.
 
 use std::{
     collections::BTreeMap,
@@ -17,10 +17,10 @@ use serde_json::{Value, json};
 
 use super::world::{SOON, admin, follower, registration};
 
-/// The page, and what it tells.
+/// The browser page and the events that it reports.
 struct Page {
     browser: Child,
-    /// The browser goes when this does.
+    /// Closing this ends the browser.
     input: Option<ChildStdin>,
     told: Receiver<Value>,
     seen: Vec<Value>,
@@ -54,7 +54,7 @@ impl Page {
         }
     }
 
-    /// Waits for an event that is so.
+    /// Waits for a matching event.
     fn until(&mut self, what: &str, is_so: impl Fn(&Value) -> bool) {
         let deadline = Instant::now() + 2 * SOON;
         while !self.seen.last().is_some_and(&is_so) {
@@ -92,7 +92,7 @@ fn has_chromium() -> bool {
 }
 
 #[test]
-fn an_event_source_finds_its_way_back() {
+fn an_event_source_resumes_after_its_node_is_killed() {
     if !has_chromium() {
         return;
     }
@@ -107,7 +107,7 @@ fn an_event_source_finds_its_way_back() {
     let shown = page.seen.last().unwrap()["data"]["snapshot"]["items"].clone();
     assert_eq!(shown[0]["peer"]["id"], "before", "{shown}");
     let mut ids = Vec::new();
-    // Its node dies twice, and much happens meanwhile.
+    // The node dies twice, and writes continue meanwhile.
     for round in 0..3 {
         for n in 0..5 {
             ids.push(format!("live-{round}-{n}"));
@@ -124,7 +124,7 @@ fn an_event_source_finds_its_way_back() {
             register(&mesh, ids.last().unwrap());
         }
         mesh.restart(node).unwrap();
-        page.until("way back", |event| event["kind"] == "begun");
+        page.until("reconnection", |event| event["kind"] == "begun");
     }
     let units: Vec<&Value> = page.seen.iter().filter(|event| event["kind"] == "unit").collect();
     let told: Vec<&str> = units
@@ -150,7 +150,7 @@ fn an_event_source_finds_its_way_back() {
     assert_eq!(
         json!(counts),
         json!({ "begun": 3, "snapshot": 1 }),
-        "it went on, and did not begin anew"
+        "the watch must resume without a new snapshot"
     );
     drop(page);
     mesh.stop().unwrap();

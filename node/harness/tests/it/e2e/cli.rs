@@ -1,5 +1,5 @@
-//! `mesh` as people and scripts use it (M9): the commands that others rely on, every exit code, output that is a
-//! promise, and consent that is never assumed.
+//! `mesh` as people and scripts use it (M9): the main commands, every exit code, stable output, and confirmation
+//! prompts.
 
 use std::{
     ffi::OsStr,
@@ -27,18 +27,18 @@ on_one_mesh! {
         options.environment.push(("MESHKIT_RETENTION__AUDIT_CHECKPOINT_RECORDS".to_owned(), "5".to_owned()));
         options
     };
-    the_commands_that_others_rely_on,
-    json_is_the_answer_unchanged,
+    main_commands_keep_their_flags_and_output,
+    json_output_is_the_unchanged_response,
     every_output_format_shows_a_peer,
     labels_are_set_and_removed,
-    who_may_do_what,
-    the_context_says_where_each_value_comes_from,
+    can_i_reports_scopes_and_actions,
+    context_shows_the_origin_of_each_value,
     a_token_is_never_shown,
     the_audit_trail_is_verified_against_a_kept_checkpoint,
-    consent_is_never_assumed,
+    confirmation_is_required_without_a_terminal,
     exit_1_denied_and_not_found,
     exit_2_usage,
-    durations_that_make_no_sense_are_usage_errors,
+    invalid_durations_are_usage_errors,
     a_reason_has_no_control_characters,
     exit_3_cannot_connect,
     exit_4_authentication_and_scope,
@@ -56,7 +56,7 @@ fn run(mesh: &Mesh, arguments: &[&str], environment: &[(&str, &str)]) -> Output 
     mesh.programs().run("mesh", arguments, &all, mesh.scratch())
 }
 
-/// A refusal says nothing on standard output, and its code on standard error.
+/// Asserts a refusal: the exit code, an empty standard output, and the error code on standard error.
 #[track_caller]
 fn fails(output: Output, exit: i32, code: &str) -> Output {
     let output = output.expect_code(exit).unwrap();
@@ -65,7 +65,7 @@ fn fails(output: Output, exit: i32, code: &str) -> Output {
     output
 }
 
-fn the_commands_that_others_rely_on(mesh: &Mesh) {
+fn main_commands_keep_their_flags_and_output(mesh: &Mesh) {
     let id = unique("cli");
     let made = mesh.mesh([
         "peers",
@@ -165,8 +165,8 @@ fn the_commands_that_others_rely_on(mesh: &Mesh) {
     mesh.mesh(["peers", "get", &id]).expect_code(1).unwrap();
 }
 
-/// `-o json` is the RPC's response, a promise.
-fn json_is_the_answer_unchanged(mesh: &Mesh) {
+/// `-o json` prints the RPC's response unchanged.
+fn json_output_is_the_unchanged_response(mesh: &Mesh) {
     let id = unique("json");
     register(mesh, &id);
     let at = admin(mesh);
@@ -331,7 +331,8 @@ fn operations_are_listed_watched_and_cancelled() {
     );
 }
 
-/// Ctrl-C detaches, says so, and the operation goes on. On a mesh of its own, where a drain takes for ever.
+/// Ctrl-C detaches from the operation and prints a message. The operation continues. Uses its own mesh with slow
+/// drains.
 #[test]
 fn an_interrupted_watch_only_detaches() {
     let mesh = &start_with_slow_drains();
@@ -347,7 +348,7 @@ fn an_interrupted_watch_only_detaches() {
         .stdout(File::create(&seen).unwrap())
         .stderr(File::create(&said).unwrap());
     let mut watching = Running::start(command).unwrap();
-    // The first version is shown at once; then it waits for the next.
+    // The command prints the first version at once, and then waits for the next.
     wait_until(SOON, "the first version", || !fs::read(&seen).unwrap().is_empty()).unwrap();
     watching.signal(Signal::INT).unwrap();
     assert_eq!(watching.wait(SOON).unwrap().code(), Some(130));
@@ -363,7 +364,7 @@ fn an_interrupted_watch_only_detaches() {
     assert!(goes_on.stdout.contains("\"RUNNING\""), "{goes_on:?}");
 }
 
-/// A command at a terminal: `script` gives it one and types what we write.
+/// A command on a pseudo-terminal, which `script` provides.
 struct Terminal {
     running: Running,
     typing: std::io::PipeWriter,
@@ -374,7 +375,7 @@ impl Terminal {
     fn start(mesh: &Mesh, arguments: &str) -> Self {
         let shown = mesh.scratch().join(unique("shown"));
         let (keys, typing) = std::io::pipe().unwrap();
-        // The shell keeps the terminal open until we have seen all of it: what is written last may be lost with it.
+        // The shell keeps the terminal open until the test has read everything. Closing it could lose the last output.
         let program = mesh.programs().path("mesh");
         let line = format!(
             "trap : INT; '{}' {arguments}; left=$?; echo '{OVER}'; read -r _; exit $left",
@@ -412,10 +413,11 @@ impl Terminal {
         self.typing.write_all(keys.as_bytes()).unwrap();
     }
 
-    /// Waits until `said` is on the screen and for the end after it, and answers all that was on the screen.
+    /// Waits until `said` is on the screen and the command has exited. Returns the screen's text.
     fn ends(mut self, exit: i32, said: &str) -> String {
         self.shows(said);
-        // What was interrupted at its question reads on until it is gone, and would take the line that is the shell's.
+        // A command that was interrupted at its prompt reads until it exits, and would take the line meant for the
+        // shell.
         self.shows(OVER);
         self.types("\n");
         let status = self.running.wait(SOON);
@@ -427,12 +429,12 @@ impl Terminal {
 
 const INTERRUPT: &str = "\u{3}";
 
-/// What the shell says when the command at its terminal has ended.
+/// The marker that the shell prints after the command has exited.
 const OVER: &str = "[over]";
 
-/// Consent at a terminal: asked for, declined, interrupted, given; and Ctrl-C while it waits only detaches.
+/// The confirmation prompt is declined, interrupted and accepted. Ctrl-C during `--wait` only detaches.
 #[test]
-fn a_terminal_is_asked_and_may_leave() {
+fn terminal_prompt_can_be_declined_interrupted_or_accepted() {
     let mesh = &start_with_slow_drains();
     let id = unique("asked");
     let before = register(mesh, &id);
@@ -466,7 +468,7 @@ fn a_terminal_is_asked_and_may_leave() {
     let operation = peer().str("operation").to_owned();
     let resume = format!("mesh operations watch {operation}");
     assert!(
-        text.contains("detached; the operation goes on") && text.contains(&resume),
+        text.contains("detached; the operation continues") && text.contains(&resume),
         "{text:?}"
     );
     assert_eq!(peer().str("status"), "DRAINING");
@@ -474,7 +476,7 @@ fn a_terminal_is_asked_and_may_leave() {
     assert_eq!(
         (running.str("state"), running.str("reason")),
         ("RUNNING", "kernel"),
-        "it goes on without us"
+        "the operation continues after detaching"
     );
 
     let other = unique("asked");
@@ -489,11 +491,11 @@ fn a_terminal_is_asked_and_may_leave() {
     );
 }
 
-/// A page looks at a bounded number of revisions, so over a long history a filter that matches nothing gives empty
-/// pages with a cursor. They end, and the listing with them.
+/// A page scans a bounded number of revisions. On a long history, a filter without matches returns empty pages with a
+/// cursor. The listing must still end.
 #[test]
-fn a_long_history_without_a_match_ends() {
-    /// More than two pages look at.
+fn listing_a_long_history_without_a_match_ends() {
+    /// More revisions than two pages scan.
     const REVISIONS: u64 = 41_000;
     const CALLERS: u64 = 256;
     let mesh = &Mesh::start(Options {
@@ -508,9 +510,9 @@ fn a_long_history_without_a_match_ends() {
             let sdk = sdk.clone();
             callers.spawn(async move {
                 for _ in 0..REVISIONS.div_ceil(CALLERS) {
-                    // Rejected, and in the trail like everything else.
+                    // A rejected command takes a revision too.
                     let refused = sdk.cordon_peer(proto::v1::CordonPeerRequest {
-                        id: "nobody".to_owned(),
+                        id: "absent".to_owned(),
                         ..Default::default()
                     });
                     assert_eq!(refused.await.unwrap_err().code(), "not_found");
@@ -526,7 +528,7 @@ fn a_long_history_without_a_match_ends() {
         arguments.extend(order);
         let table = mesh.mesh(&arguments).ok().unwrap();
         assert_eq!(table.stdout, "", "{table:?}");
-        // JSON is one response unchanged: the first page is empty and leads on, and the way ends.
+        // JSON output is one unchanged response: the first page is empty and has a cursor. Following the cursors ends.
         let (mut cursor, mut pages) = (String::new(), 0);
         loop {
             let mut arguments = arguments.clone();
@@ -547,12 +549,12 @@ fn a_long_history_without_a_match_ends() {
             "{pages} pages: the history is not long enough for this test"
         );
     }
-    let found = ["audit", "list", "--target", "peer/nobody", "--limit", "1", "-o", "name"];
+    let found = ["audit", "list", "--target", "peer/absent", "--limit", "1", "-o", "name"];
     assert_eq!(mesh.mesh(found).ok().unwrap().stdout.lines().count(), 1);
 }
 
-/// M3: `can-i` answers for scopes and actions, by exit code too.
-fn who_may_do_what(mesh: &Mesh) {
+/// M3: `can-i` checks scopes and actions, and also reports the result as its exit code.
+fn can_i_reports_scopes_and_actions(mesh: &Mesh) {
     for (who, what, may) in [
         ("read", "peers.list", true),
         ("read", "audit.list", false),
@@ -576,7 +578,7 @@ fn who_may_do_what(mesh: &Mesh) {
     fails(mesh.mesh(["auth", "can-i", "peers.explode"]), 2, "invalid_argument");
 }
 
-fn the_context_says_where_each_value_comes_from(mesh: &Mesh) {
+fn context_shows_the_origin_of_each_value(mesh: &Mesh) {
     let show = |arguments: &[&str], environment: &[(&str, &str)]| {
         let mut all = vec!["context", "show", "--show-origin", "-o", "json"];
         all.extend(arguments);
@@ -623,7 +625,7 @@ fn a_token_is_never_shown(mesh: &Mesh) {
         vec!["context", "show", "-o", "json"],
         vec!["status"],
         vec!["status", "--endpoints", "https://127.0.0.1:1"],
-        vec!["peers", "get", "nobody"],
+        vec!["peers", "get", "absent"],
     ] {
         for environment in [vec![], vec![("MESH_TOKEN", token.as_str())]] as [Vec<(&str, &str)>; 2] {
             let said = run(mesh, &arguments, &environment);
@@ -633,7 +635,7 @@ fn a_token_is_never_shown(mesh: &Mesh) {
             );
         }
     }
-    // No flag takes a token's value: it would be in every process list.
+    // No flag takes a token's value, because it would appear in the process list.
     fails(run(mesh, &["status", "--token", "x"], &[]), 2, "--token");
     assert!(!mesh.logs().contains(secret), "a token in a log");
 }
@@ -679,12 +681,12 @@ fn the_audit_trail_is_verified_against_a_kept_checkpoint(mesh: &Mesh) {
         "audit_broken",
     );
     fails(altered(&|bad| bad["signature"] = "AAAA".into()), 1, "audit_broken");
-    // Who may not see the trail cannot verify it.
+    // Verifying needs the scope to read the trail.
     fails(mesh.mesh_as("read", ["audit", "verify"]), 4, "scope_missing");
 }
 
-/// Where it would ask and nobody can answer, it refuses, whatever the environment looks like.
-fn consent_is_never_assumed(mesh: &Mesh) {
+/// Without a terminal, a command that needs confirmation is refused, whatever the environment contains.
+fn confirmation_is_required_without_a_terminal(mesh: &Mesh) {
     let id = unique("consent");
     let before = register(mesh, &id);
     let environments: [Vec<(&str, &str)>; 3] = [
@@ -706,7 +708,7 @@ fn consent_is_never_assumed(mesh: &Mesh) {
         admin(mesh).call("GetPeer", json!({ "id": id })).ok().etag(),
         before.etag
     );
-    // These never ask, and take the flag all the same.
+    // These commands never prompt, but accept `--yes`.
     for command in ["cordon", "uncordon", "undrain"] {
         mesh.mesh(["peers", command, &id]).ok().unwrap();
         mesh.mesh(["peers", command, &id, "--yes"]).ok().unwrap();
@@ -715,14 +717,14 @@ fn consent_is_never_assumed(mesh: &Mesh) {
 }
 
 fn exit_1_denied_and_not_found(mesh: &Mesh) {
-    fails(mesh.mesh(["peers", "get", "nobody"]), 1, "not_found");
-    fails(mesh.mesh(["peers", "cordon", "nobody"]), 1, "not_found");
+    fails(mesh.mesh(["peers", "get", "absent"]), 1, "not_found");
+    fails(mesh.mesh(["peers", "cordon", "absent"]), 1, "not_found");
     fails(mesh.mesh(["operations", "get", "op-1"]), 1, "not_found");
     mesh.mesh_as("read", ["auth", "can-i", "peers.drain"])
         .expect_code(1)
         .unwrap();
     let problem = mesh
-        .mesh(["peers", "get", "nobody", "-o", "json"])
+        .mesh(["peers", "get", "absent", "-o", "json"])
         .expect_code(1)
         .unwrap();
     let problem: Value = serde_json::from_str(&problem.stderr).unwrap_or_else(|error| panic!("{error}: {problem:?}"));
@@ -766,7 +768,7 @@ fn exit_2_usage(mesh: &Mesh) {
     assert!(refused.stderr.contains("2"), "the line: {refused:?}");
 }
 
-fn durations_that_make_no_sense_are_usage_errors(mesh: &Mesh) {
+fn invalid_durations_are_usage_errors(mesh: &Mesh) {
     let before = admin(mesh).call("GetStatus", json!({})).ok().json["revision"].clone();
     for (given, why) in [
         ("-5s", "cannot be below 0"),
@@ -802,7 +804,7 @@ fn durations_that_make_no_sense_are_usage_errors(mesh: &Mesh) {
     );
 }
 
-/// Neither from here, nor from a caller who does not ask first.
+/// The CLI refuses control characters in a reason or ticket.
 fn a_reason_has_no_control_characters(mesh: &Mesh) {
     let id = unique("words");
     register(mesh, &id);
@@ -850,12 +852,12 @@ fn exit_3_cannot_connect(mesh: &Mesh) {
         3,
         "unavailable",
     );
-    // One of several will do.
+    // One reachable endpoint is enough.
     let some = format!("{nowhere},{}", mesh.node(1).unwrap().api);
     run(mesh, &["peers", "list"], &[("MESH_ENDPOINTS", &some)])
         .ok()
         .unwrap();
-    // Somebody answers, but not one that our authority vouches for.
+    // The server's certificate is not from the trusted CA.
     let (foreign, _) = super::bad_input::foreign_ca(mesh);
     fails(
         run(mesh, &["status", "--ca", foreign.to_str().unwrap()], &[]),
@@ -952,11 +954,11 @@ fn exit_7_timeout(mesh: &Mesh) {
     let refused = fails(mesh.mesh(arguments), 7, "deadline_exceeded");
     assert!(
         refused.stderr.contains("mesh operations watch"),
-        "how to go on: {refused:?}"
+        "no resume command: {refused:?}"
     );
     let at = caller(mesh, leader(mesh), Wire::H2, "read");
     let status = || at.call("GetPeer", json!({ "id": id })).ok().str("status").to_owned();
-    wait_until(SOON, "the drain that nobody waits for", || status() == "DRAINED").unwrap();
+    wait_until(SOON, "the detached drain", || status() == "DRAINED").unwrap();
 }
 
 fn completions_for_every_shell(mesh: &Mesh) {
@@ -971,10 +973,10 @@ fn completions_for_every_shell(mesh: &Mesh) {
     }
 }
 
-/// Without a majority: status says so (exit 1), a write finds no leader (exit 3), a local read is served; and nothing
-/// that was refused happens later.
+/// Without a quorum, `status` exits with 1, a write finds no leader (exit 3), and a local read is served. No refused
+/// write is applied later.
 #[test]
-fn without_a_quorum() {
+fn without_a_quorum_only_local_reads_succeed() {
     let mut mesh = Mesh::start(Options::default()).unwrap();
     register(&mesh, "p1");
     let survivor = leader(&mesh);

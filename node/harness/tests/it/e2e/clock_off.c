@@ -1,9 +1,9 @@
-/* A wall clock that is off, for one process: preloaded, it adds to CLOCK_REALTIME the whole seconds that the file named
- * by MESHKIT_TEST_CLOCK holds. The file is read at every call, so the clock can be changed while the process runs; it is
- * to be replaced by renaming, since what cannot be read leaves the offset as it was.
+/* Preloaded shim that skews one process's wall clock. It adds the whole seconds in the file MESHKIT_TEST_CLOCK to
+ * CLOCK_REALTIME. Every call reads the file, so the offset can change while the process runs. Replace the file by
+ * renaming. If it cannot be read, the last offset stays.
  *
- * The monotonic clock is left alone, as it is when a machine's wall clock is set. A wait until a moment of the wall
- * clock is given back to the kernel in the kernel's own time. */
+ * The monotonic clock is unchanged, as when a machine's wall clock is set. Wall-clock deadlines of timed waits are
+ * converted back to the kernel's time. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <fcntl.h>
@@ -62,8 +62,8 @@ time_t time(time_t *into) {
     return now.tv_sec;
 }
 
-/* Monotonic clocks begin near 0 when a machine starts: whatever is past 2001 is a wall clock's. */
-static struct timespec as_the_kernel_has_it(const struct timespec *until) {
+/* Monotonic clocks start near 0 at boot, so a deadline after 2001 is a wall-clock time. */
+static struct timespec to_kernel_time(const struct timespec *until) {
     struct timespec moment = *until;
     if (moment.tv_sec > 1000000000)
         moment.tv_sec -= offset();
@@ -77,12 +77,12 @@ int pthread_cond_timedwait(pthread_cond_t *restrict cond, pthread_mutex_t *restr
     static _Atomic(timed_wait) known;
     timed_wait real = atomic_load(&known);
     if (!real) {
-        /* By version: the oldest of that name on x86-64 takes another structure. */
+        /* Looks it up by version, because the oldest version on x86-64 takes another structure. */
         real = (timed_wait)dlvsym(RTLD_NEXT, "pthread_cond_timedwait", "GLIBC_2.3.2");
         if (!real)
             real = (timed_wait)dlsym(RTLD_NEXT, "pthread_cond_timedwait");
         atomic_store(&known, real);
     }
-    struct timespec moment = as_the_kernel_has_it(until);
+    struct timespec moment = to_kernel_time(until);
     return real(cond, mutex, &moment);
 }

@@ -1,7 +1,7 @@
-//! Wall clocks that are off: one node runs with a clock that a test sets, while it leads and while it follows. The mesh
-//! has to name it, to be led by another, and to neither expire nor freeze anything; by the runbook `clock-off.md`.
+//! Wall-clock skew on one node, as leader and as follower. The mesh must raise an alarm for the node and move
+//! leadership away. Mesh time must neither jump nor freeze. Follows the runbook `clock-off.md`.
 //!
-//! The clock is `clock_off.c`, compiled here and preloaded into the one node.
+//! The test compiles `clock_off.c` and preloads it into that node.
 
 use std::{
     ffi::OsStr,
@@ -24,9 +24,9 @@ use super::{
 
 const HOUR_S: i64 = 3_600;
 const YEAR_S: i64 = 365 * 86_400;
-/// By how much a measured offset may differ from the one that was set, on a busy machine.
+/// Tolerance between the measured and the configured offset, on a busy machine.
 const MEASURED_WITHIN_S: f64 = 3.0;
-/// The name of a credential that is good by any clock.
+/// The name of a credential that is valid at any offset.
 const TIMELESS: &str = "timeless";
 
 /// A wall clock that the test sets.
@@ -36,7 +36,7 @@ struct Clock {
 }
 
 impl Clock {
-    /// One that is right so far.
+    /// Compiles the shim. The clock starts without an offset.
     fn make(place: &Path) -> Self {
         let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/e2e/clock_off.c");
         let shim = place.join("clock_off.so");
@@ -52,7 +52,7 @@ impl Clock {
         clock
     }
 
-    /// Puts it this far ahead of the machine's, at once.
+    /// Steps the clock to this many seconds ahead of the machine's.
     fn set(&self, seconds: i64) {
         let new = self.file.with_extension("new");
         fs::write(&new, seconds.to_string()).unwrap();
@@ -67,21 +67,21 @@ impl Clock {
     }
 }
 
-/// A mesh of three, one of which has a clock of its own.
+/// A mesh of three nodes. The test controls the clock of one, the odd node.
 struct World {
     mesh: Mesh,
     clock: Clock,
     odd: u64,
     load: Load,
-    /// A mutation under a key, to be repeated later: its body, its key, and what was answered.
+    /// The body, idempotency key and response of a mutation that is replayed later.
     first: (Value, String, Reply),
     began: Instant,
-    /// The revision from which on mesh time is looked at.
+    /// The first revision whose mesh time is checked.
     from: u64,
 }
 
 impl World {
-    /// The odd one's clock is still right; it leads, or not.
+    /// Starts the mesh with correct clocks. The odd node is the leader if `leads` is true.
     fn start(leads: bool) -> Self {
         let mut mesh = Mesh::start(Options {
             environment: vec![("MESHKIT_RAFT__CHECKUP_INTERVAL_MS".to_owned(), "300".to_owned())],
@@ -125,14 +125,14 @@ impl World {
         self.mesh.ids().into_iter().filter(|node| *node != self.odd).collect()
     }
 
-    /// What the leader measured of the odd one's clock, in seconds.
+    /// Returns the odd node's clock offset in seconds, as the leader measured it.
     fn measured(&self) -> Option<f64> {
         let begins = format!("meshkit_clock_offset_seconds{{node=\"{}\"}} ", self.odd);
         let text = at(&self.mesh, leader(&self.mesh), TIMELESS).get("/metrics").ok().text;
         text.lines().find_map(|line| line.strip_prefix(&begins)?.parse().ok())
     }
 
-    /// The alarms that are up, as a sound node has them: name, node, detail.
+    /// Returns name, node and detail of each alarm, read from a node with a correct clock.
     fn alarms(&self) -> Vec<(String, u64, String)> {
         let reply = at(&self.mesh, self.sound()[0], TIMELESS).call("ListAlarms", json!({}));
         let items = reply.json["items"].as_array().cloned().unwrap_or_default();
@@ -146,9 +146,9 @@ impl World {
             .collect()
     }
 
-    /// Waits until the odd one, and nobody else, is named with the offset that was set: as the leader measured it, or as
-    /// the node itself saw its clock jump, whichever came first.
-    fn is_named(&self, offset_s: i64) {
+    /// Waits until only the odd node has an alarm, with the configured offset. The alarm comes from the leader's
+    /// measurement or from the node's own jump detection.
+    fn wait_for_alarm(&self, offset_s: i64) {
         let mut last = Vec::new();
         let named = wait_until(SOON, "the alarm", || {
             last = self.alarms();
@@ -180,13 +180,13 @@ impl World {
         assert!(off.abs() < MEASURED_WITHIN_S, "{detail}");
     }
 
-    /// Waits until another leads.
-    fn is_led_by_another(&self) {
+    /// Waits until another node is the leader.
+    fn wait_for_another_leader(&self) {
         wait_until(SOON, "another to lead", || leader(&self.mesh) != self.odd).unwrap();
     }
 
-    /// Waits until there is no alarm any more.
-    fn is_well_again(&self) {
+    /// Waits until all alarms have cleared.
+    fn wait_for_no_alarms(&self) {
         let mut last = Vec::new();
         let well = wait_until(JOINED, "no alarms", || {
             last = self.alarms();
@@ -195,7 +195,7 @@ impl World {
         well.unwrap_or_else(|error| panic!("{error}: {last:?}"));
     }
 
-    /// The mutation from before, once more: nothing has expired.
+    /// Repeats the first mutation. It must be replayed, so its key has not expired.
     fn is_replayed(&self) {
         let (body, key, first) = &self.first;
         for node in self.sound() {
@@ -208,7 +208,7 @@ impl World {
         }
     }
 
-    /// Ends the load, of which nothing may have failed, and looks at everything that was recorded.
+    /// Stops the load, which must have no failures, and checks the recorded times.
     fn end(self) {
         let written = self.load.end();
         let passed = self.began.elapsed();
@@ -226,7 +226,7 @@ impl World {
             times.len()
         );
         assert!(times.is_sorted(), "mesh time stepped back");
-        // A tenth is what it is nudged by at the most; the rest is for what this machine does meanwhile.
+        // Mesh time is slewed by at most 10 %. The rest is a margin for a busy machine.
         let moved = Duration::from_millis(times[times.len() - 1] - times[0]);
         let least = passed.mul_f64(0.85).saturating_sub(Duration::from_secs(8));
         let most = passed.mul_f64(1.15) + Duration::from_secs(8);
@@ -235,7 +235,7 @@ impl World {
     }
 }
 
-/// Makes a credential that no clock here finds too old or too new, and a context for it.
+/// Creates a token that is valid at every offset in these tests, and a context for it.
 fn timeless(mesh: &Mesh) {
     let token = token(mesh, &dev_file(mesh, "jwt.key"), |claims| {
         claims["nbf"] = 0.into();
@@ -249,13 +249,13 @@ fn timeless(mesh: &Mesh) {
     fs::write(mesh.context(TIMELESS), context).unwrap();
 }
 
-/// A caller of one node, with a token of `dev` or the timeless one.
+/// Returns a caller of one node, with a token of `dev` or the timeless one.
 fn at(mesh: &Mesh, node: u64, who: &str) -> Caller {
     let token = fs::read_to_string(mesh.scratch().join(format!("{who}.jwt"))).unwrap();
     Caller::new(&mesh.node(node).unwrap().api, Wire::H2, tls(mesh)).bearer(token.trim())
 }
 
-/// Has a node lead.
+/// Transfers leadership to a node.
 fn lead(mesh: &Mesh, node: u64) {
     let mut said = None;
     let leads = wait_until(SOON, "it to lead", || {
@@ -269,7 +269,7 @@ fn lead(mesh: &Mesh, node: u64) {
     leads.unwrap_or_else(|error| panic!("{error}: {said:?}"));
 }
 
-/// A command of a runbook.
+/// Runs a command of a runbook.
 fn typed(mesh: &Mesh, command: &str) -> String {
     let words = command.strip_prefix("mesh ").unwrap_or_else(|| panic!("`{command}`"));
     mesh.mesh_as(TIMELESS, words.split_whitespace()).ok().unwrap().stdout
@@ -283,8 +283,8 @@ fn a_node_an_hour_off_does_everything_but_lead() {
         panic!("{commands:?}")
     };
     world.clock.set(HOUR_S);
-    world.is_named(HOUR_S);
-    world.is_led_by_another();
+    world.wait_for_alarm(HOUR_S);
+    world.wait_for_another_leader();
     let offset = wait_for(SOON, "a measured clock", || world.measured()).unwrap();
     assert!((offset - HOUR_S as f64).abs() < MEASURED_WITHIN_S, "{offset}");
     for command in [status, alarms] {
@@ -298,7 +298,7 @@ fn a_node_an_hour_off_does_everything_but_lead() {
     world.load.goes_on("writes with the clock off");
     agreed(&world.mesh);
 
-    // Its vote and its disk count: of the two others one goes, and the last one cannot do without it.
+    // The odd node still counts for the quorum: with one other node down, writes need it.
     let gone = leader(&world.mesh);
     world.mesh.kill(gone).unwrap();
     world.load.goes_on("writes of two");
@@ -307,7 +307,7 @@ fn a_node_an_hour_off_does_everything_but_lead() {
     world.mesh.wait_ready(gone, SOON).unwrap();
 
     world.clock.set(0);
-    world.is_well_again();
+    world.wait_for_no_alarms();
     let shown = typed(&world.mesh, check);
     assert!(!shown.contains("CLOCK"), "{shown}");
     lead(&world.mesh, world.odd);
@@ -316,14 +316,14 @@ fn a_node_an_hour_off_does_everything_but_lead() {
     world.end();
 }
 
-/// By a clock that is a year off, certificates that last a year are not good: the node is on its own then.
+/// With a clock that is off by a year, one-year certificates are invalid. The odd node is then isolated.
 fn a_year_off(leads: bool, offset_s: i64) {
     let world = World::start(leads);
     world.clock.set(offset_s);
-    world.is_named(offset_s);
-    world.is_led_by_another();
+    world.wait_for_alarm(offset_s);
+    world.wait_for_another_leader();
     if !leads {
-        // It told of itself while it still spoke with the others; now it does not even let itself be asked.
+        // The node reported its jump while its connections were open. Now it refuses new ones.
         wait_until(SOON, "a refused connection in the log", || {
             let log = fs::read_to_string(&world.mesh.node(world.odd).unwrap().log).unwrap();
             log.contains("a node connection is refused") && log.contains("has expired")
@@ -333,7 +333,7 @@ fn a_year_off(leads: bool, offset_s: i64) {
     world.is_replayed();
     world.load.goes_on("writes with the clock off");
 
-    // The others take who comes with an ordinary token, the odd one says what it does not like.
+    // The other nodes accept an ordinary token. The odd node refuses it and names its clock.
     for node in world.sound() {
         at(&world.mesh, node, "admin2").call("ListPeers", json!({})).ok();
     }
@@ -348,7 +348,7 @@ fn a_year_off(leads: bool, offset_s: i64) {
     assert!(refused.str("hint").contains("mesh status"), "{refused:?}");
 
     world.clock.set(0);
-    world.is_well_again();
+    world.wait_for_no_alarms();
     agreed(&world.mesh);
     at(&world.mesh, world.odd, "admin2").call("ListPeers", json!({})).ok();
     lead(&world.mesh, world.odd);

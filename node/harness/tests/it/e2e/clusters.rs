@@ -1,4 +1,4 @@
-//! Cluster descriptors over REST, gRPC and the command line: who may, what is asked for, what is refused (M1, M2, M9).
+//! Cluster descriptors over REST, gRPC and the CLI: scopes, confirmations and refusals (M1, M2, M9).
 
 use node_harness::{Mesh, Options};
 use serde_json::{Value, json};
@@ -13,8 +13,8 @@ on_one_mesh! {
     || Options { nodes: 1, ..Options::default() };
     a_descriptor_is_written_and_replaced_whole,
     a_dry_run_equals_the_commit,
-    what_is_wrong_is_refused_and_changes_nothing,
-    promoting_and_demoting_ask_for_the_name_and_say_what_is_missing,
+    invalid_descriptors_are_refused_and_change_nothing,
+    promote_and_demote_need_confirmation_and_name_the_missing_precondition,
     the_command_line_writes_from_flags_and_files,
 }
 
@@ -56,7 +56,7 @@ fn a_descriptor_is_written_and_replaced_whole(mesh: &Mesh) {
         assert_eq!(made.json["version"], 1);
         assert_eq!(get(&at, &id).json, made.json);
 
-        // Replacing takes the ETag of what was looked at.
+        // Replacing a descriptor requires its ETag.
         let other = with(descriptor(&id), json!({ "owners": ["sre"], "annotations": {} }));
         let refused = at.call("ApplyCluster", other.clone()).refused("if_match_required");
         assert_eq!(refused.str("currentEtag"), made.etag(), "{refused:?}");
@@ -69,14 +69,10 @@ fn a_descriptor_is_written_and_replaced_whole(mesh: &Mesh) {
             (&replaced.json["owners"], &replaced.json["version"]),
             (&json!(["sre"]), &json!(2))
         );
-        assert_eq!(
-            replaced.json["annotations"],
-            json!({}),
-            "whole: what is not said is not kept"
-        );
+        assert_eq!(replaced.json["annotations"], json!({}), "omitted fields are cleared");
         assert_eq!(replaced.str("ticket"), "", "the ticket of the last change");
 
-        // What is not said of the priority is the usual one, not the highest.
+        // An omitted priority gets the default, not the highest priority.
         let plain = json!({ "id": id, "owners": ["sre"], "ifMatch": replaced.etag() });
         assert_eq!(at.call("ApplyCluster", plain).ok().json["priority"], 100);
         let listed = at.call("ListClusters", json!({ "state": "PASSIVE" })).ok();
@@ -122,7 +118,7 @@ fn a_dry_run_equals_the_commit(mesh: &Mesh) {
     }
 }
 
-fn what_is_wrong_is_refused_and_changes_nothing(mesh: &Mesh) {
+fn invalid_descriptors_are_refused_and_change_nothing(mesh: &Mesh) {
     for wire in WIRES {
         let (at, id) = (at(mesh, wire), unique("cluster"));
         for (field, more) in [
@@ -152,7 +148,7 @@ fn what_is_wrong_is_refused_and_changes_nothing(mesh: &Mesh) {
     }
 }
 
-fn promoting_and_demoting_ask_for_the_name_and_say_what_is_missing(mesh: &Mesh) {
+fn promote_and_demote_need_confirmation_and_name_the_missing_precondition(mesh: &Mesh) {
     for wire in WIRES {
         let (at, id) = (at(mesh, wire), unique("cluster"));
         let made = at.call("ApplyCluster", descriptor(&id)).ok();
@@ -165,7 +161,7 @@ fn promoting_and_demoting_ask_for_the_name_and_say_what_is_missing(mesh: &Mesh) 
             assert!(refused.str("hint").contains(id), "{refused:?}");
             let wrong = with(request.clone(), json!({ "confirm": "another" }));
             assert_eq!(at.call(rpc, wrong).refused("invalid_argument").str("field"), "confirm");
-            // A dry run needs no confirmation, and says what the commit would.
+            // A dry run needs no confirmation, and returns the same error as the commit.
             at.call(rpc, with(request.clone(), json!({ "dryRun": true })))
                 .refused(code);
             let refused = at.call(rpc, with(request, json!({ "confirm": id }))).refused(code);
@@ -183,7 +179,7 @@ fn promoting_and_demoting_ask_for_the_name_and_say_what_is_missing(mesh: &Mesh) 
                 .unwrap();
             assert_eq!(recorded.code, code);
         }
-        // What is so already stays so.
+        // Promoting the active cluster or demoting a passive one changes nothing.
         for (rpc, id) in [("PromoteCluster", "dev-1"), ("DemoteCluster", id.as_str())] {
             let before = get(&at, id);
             let answer = at.call(rpc, json!({ "id": id, "confirm": id })).ok();
@@ -235,7 +231,7 @@ fn the_command_line_writes_from_flags_and_files(mesh: &Mesh) {
         .expect_code(6)
         .unwrap();
 
-    // Read, edited, written: the ETag in the file is that of what was read.
+    // Get, edit, apply: the file carries the ETag of the version that was read.
     let text = mesh.mesh(["clusters", "get", &id, "-o", "json"]).ok().unwrap();
     let mut record = text.json().unwrap();
     record["region"] = json!("eu-north");

@@ -13,13 +13,13 @@ on_one_mesh! {
     || Options { nodes: 1, ..Options::default() };
     settings_are_set_kept_and_rolled_back,
     a_dry_run_equals_the_commit,
-    what_is_wrong_is_refused_and_changes_nothing,
+    invalid_settings_are_refused_and_change_nothing,
     the_command_line_reads_and_writes_durations,
 }
 
 const WIRES: [Wire; 3] = [Wire::H1, Wire::H2, Wire::Grpc];
 
-/// The tests of this module change one record: they take turns.
+/// Serializes the tests of this module, which change the same record.
 static TURN: std::sync::Mutex<()> = std::sync::Mutex::new(());
 
 fn turn() -> std::sync::MutexGuard<'static, ()> {
@@ -66,11 +66,11 @@ fn settings_are_set_kept_and_rolled_back(mesh: &Mesh) {
             first.json["version"].as_u64(),
             before.json["version"].as_u64().map(|version| version + 1)
         );
-        // What was looked at is gone.
+        // The ETag is stale now.
         let stale = at.call("PatchConfig", request).refused("etag_mismatch");
         assert_eq!(stale.str("currentEtag"), first.etag());
 
-        // Null is the default; what is not named stays.
+        // Null resets a setting to its default. Omitted settings keep their value.
         let second = at.call("PatchConfig", set(json!({ "limits.peers": null }))).ok();
         assert_eq!(
             (
@@ -118,7 +118,7 @@ fn settings_are_set_kept_and_rolled_back(mesh: &Mesh) {
         let reset = json!({ "limits.peers": null, "retention.idempotency_key": null });
         at.call("PatchConfig", set(reset)).ok();
     }
-    // In force at once, for the next command.
+    // A change applies to the next command.
     let at = at(mesh, Wire::H2);
     at.call("PatchConfig", set(json!({ "limits.peers": 1 }))).ok();
     at.call("RegisterPeer", registration(&unique("first"))).ok();
@@ -154,7 +154,7 @@ fn a_dry_run_equals_the_commit(mesh: &Mesh) {
     }
 }
 
-fn what_is_wrong_is_refused_and_changes_nothing(mesh: &Mesh) {
+fn invalid_settings_are_refused_and_change_nothing(mesh: &Mesh) {
     let _turn = turn();
     for wire in WIRES {
         let at = at(mesh, wire);

@@ -1,5 +1,5 @@
-//! The published contract against a node that runs (S8): an OpenAPI validator has nothing to say, and schemathesis, which
-//! makes requests up from the document, finds no server error and no answer that the document does not describe.
+//! Checks the published OpenAPI document against a running node (S8). A validator must accept the document.
+//! Schemathesis generates requests from it, and must find no server error and no undocumented response.
 
 use std::{fs, path::Path, time::Duration};
 
@@ -12,20 +12,19 @@ use super::{
     world::{admin, caller, register, stable_leader},
 };
 
-/// Requests that are made up for each operation, beside those that try every keyword of its schemas.
-/// `MESHKIT_CONTRACT_EXAMPLES` asks for more; `scripts/soak.sh` does.
+/// Random requests per operation, in addition to those that cover each schema keyword. `MESHKIT_CONTRACT_EXAMPLES`
+/// overrides it, as `scripts/soak.sh` does.
 const EXAMPLES: u32 = 10;
-/// How long the tool may take for each example it is asked for, with room for a machine that is busy with other tests: it
-/// takes some 20 s for ten where it is alone.
+/// Time limit per example, with a margin for a busy machine. Ten examples take about 20 s on an idle one.
 const PER_EXAMPLE: Duration = Duration::from_secs(60);
-/// What it makes up follows from this and the document, so that a run can be repeated; `MESHKIT_CONTRACT_SEED` names another.
+/// The seed makes a run repeatable. `MESHKIT_CONTRACT_SEED` overrides it.
 const SEED: &str = "20261121";
-/// Streams do not end, which the tool waits for; the tests of watches and backups hold them to the contract.
+/// The tool would wait forever for a stream to end. The watch and backup tests cover these paths.
 const STREAMS: &str = "watch|backup";
-/// What takes the mesh away from under the test: the tests of members hold these to the contract.
+/// Operations that would disrupt the mesh under test. The member tests cover them.
 const UNSETTLING: [&str; 2] = ["TransferLeadership", "RemoveMember"];
-/// It asks that whatever fits the schemas is taken. The contract has rules that no schema can state: what is refused for
-/// them is compared in the tests of each verb.
+/// This check expects every schema-valid request to be accepted. The contract has rules that no schema can state, and
+/// each verb's tests cover those.
 const LEFT_OUT: &str = "positive_data_acceptance";
 
 #[test]
@@ -65,9 +64,9 @@ fn a_node_keeps_to_the_published_contract() {
         "-H",
         &format!("Authorization: Bearer {}", mesh.info().tokens.by_name()["admin"]),
     ]);
-    // Whichever node leads.
+    // Node 1 may be a follower.
     schemathesis.args(["-H", "Mesh-Route: forward", "--phases", "examples,coverage,fuzzing"]);
-    // A node that is read as it is may be behind a revision that is asked for, and says so: 503, `future`. That is no fault.
+    // A local read may be behind a requested revision, and would correctly return 503 `future`.
     schemathesis.args(["-H", "Mesh-Consistency: linearizable"]);
     // A generated timeout could be too short to meet, which gives 504.
     schemathesis.args(["-H", "Mesh-Timeout: 60s"]);
@@ -82,7 +81,7 @@ fn a_node_keeps_to_the_published_contract() {
     let said = told.lines().find_map(|line| line.trim().split_once(" generated, "));
     let made: u32 = said.and_then(|(made, _)| made.parse().ok()).unwrap_or_default();
     assert!(made > 1_000, "it made up {made} requests only:\n{told}");
-    // It made up what a mesh must survive: the nodes are still of one mind.
+    // The nodes must still have the same state.
     super::world::agreed(&mesh);
     mesh.stop().unwrap();
 }
@@ -91,7 +90,7 @@ fn ends_well(mut command: std::process::Command, what: &str) -> String {
     let done = command.output().unwrap();
     let told = String::from_utf8_lossy(&done.stdout).into_owned();
     let errors = String::from_utf8_lossy(&done.stderr);
-    // `timeout` ends with 124 where it had to end what it ran.
+    // `timeout` exits with 124 if it had to stop the command.
     assert_ne!(
         done.status.code(),
         Some(124),

@@ -1,4 +1,4 @@
-//! Old copies of a data directory that are brought back (X4): they neither vote nor serve, and a wiped one is filled.
+//! A node that starts from an old copy of its data directory neither votes nor serves. A wiped node is rebuilt (X4).
 
 use std::{fs, path::Path};
 
@@ -30,7 +30,7 @@ fn start(mesh: &mut Mesh, node: u64) {
     mesh.wait_ready(node, SOON).unwrap();
 }
 
-/// Starts a node on what somebody put there; it has to say what to do, with exit code 3, and change nothing.
+/// Starts a node on a replaced directory. It must exit with code 3, print the cure, and change nothing.
 fn is_refused(mesh: &mut Mesh, node: u64) {
     let before = agreed_by_the_others(mesh, node);
     mesh.restart(node).unwrap();
@@ -46,7 +46,7 @@ fn is_refused(mesh: &mut Mesh, node: u64) {
     assert!(agreed_by_the_others(mesh, node) > before);
 }
 
-/// The revision that the others are at.
+/// Waits until the other nodes are at one revision, and returns it.
 fn agreed_by_the_others(mesh: &Mesh, without: u64) -> u64 {
     let client = super::world::client(mesh, "read");
     let others: Vec<u64> = mesh.ids().into_iter().filter(|node| *node != without).collect();
@@ -69,7 +69,7 @@ fn an_old_copy_of_a_data_directory_is_refused() {
     register(&mesh, &unique("before"));
     agreed(&mesh);
 
-    // A copy of a node that was stopped in good order, as a backup tool would make it.
+    // Copies a gracefully stopped node, as a backup tool would.
     end(&mut mesh, node);
     let kept = mesh.scratch().join("kept");
     copy(&data, &kept);
@@ -83,7 +83,7 @@ fn an_old_copy_of_a_data_directory_is_refused() {
     copy(&kept, &data);
     is_refused(&mut mesh, node);
 
-    // A directory that somebody made for a mesh that is there already, with its own first entry.
+    // A directory that was initialized again for an existing mesh has its own first entry.
     fs::remove_dir_all(&data).unwrap();
     let config = mesh.node(node).unwrap().config.clone();
     mesh.programs()
@@ -92,7 +92,7 @@ fn an_old_copy_of_a_data_directory_is_refused() {
         .unwrap();
     is_refused(&mut mesh, node);
 
-    // Wiped, it is taken back: filled by the others, it votes again.
+    // A wiped node is rebuilt by the others, and votes again.
     fs::remove_dir_all(&data).unwrap();
     start(&mut mesh, node);
     agreed(&mesh);
@@ -103,7 +103,7 @@ fn an_old_copy_of_a_data_directory_is_refused() {
     start(&mut mesh, other.unwrap());
     agreed(&mesh);
 
-    // And what was the node before it was wiped is nothing that it could go back to.
+    // The copy from before the wipe is refused too.
     end(&mut mesh, node);
     fs::remove_dir_all(&data).unwrap();
     copy(&kept, &data);

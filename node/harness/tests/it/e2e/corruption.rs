@@ -1,6 +1,6 @@
-//! Damaged, locked and foreign data directories: found by checksum, named, and not started from.
+//! A node refuses to start from a damaged, locked or foreign data directory, and names the cause.
 //!
-//! What each kind of file is held to:
+//! The expected result for each kind of file:
 //!
 //! | file | damage | then |
 //! |---|---|---|
@@ -8,7 +8,7 @@
 //! | `state/*.sst`, `log/*.sst` | truncated, a byte of a row flipped | exit 4, names the store or file |
 //! | `state/MANIFEST-*`, `log/MANIFEST-*`, `CURRENT` | a byte flipped, garbage | exit 4, names the store or file |
 //! | `log/*.log` (write-ahead) | a byte flipped in the middle | exit 4, names the store or file |
-//! | `log/*.log` (write-ahead) | cut within its last record | starts: a torn write was never acknowledged; the others bring what is missing |
+//! | `log/*.log` (write-ahead) | cut within its last record | starts: a torn write was never acknowledged; the node catches up from the others |
 
 use std::{
     ffi::OsStr,
@@ -24,18 +24,18 @@ use rustix::process::Signal;
 
 use super::world::{SOON, agreed, client, dev_file, register, verify_audit, wait};
 
-/// How a file is damaged.
+/// A kind of damage to a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Damage {
     /// One bit, in the middle.
     Flip,
-    /// A bit at this share of the length, in percent.
+    /// One bit at this percentage of the length.
     FlipAt(u64),
     /// The second half is gone.
     Halve,
     /// The last bytes are gone.
     CutTail,
-    /// Nothing is left.
+    /// The file is empty.
     Empty,
     /// The file itself is gone.
     Remove,
@@ -72,14 +72,14 @@ fn damaged_files_are_found_and_named() {
     let data = mesh.node(VICTIM).unwrap().data.clone();
     let kept = mesh.scratch().join("kept");
     write(&mesh, "before");
-    // Twice stopped in good order and started, so that everything there is also is in tables.
+    // Two graceful restarts flush all data to tables.
     for round in 0..2 {
         stop(&mut mesh);
         mesh.restart(VICTIM).unwrap();
         mesh.wait_ready(VICTIM, SOON).unwrap();
         write(&mesh, &format!("round-{round}"));
     }
-    // And killed, so that the write-ahead log has something to replay.
+    // A kill leaves entries in the write-ahead log to replay.
     mesh.kill(VICTIM).unwrap();
     copy(&data, &kept);
 
@@ -99,7 +99,7 @@ fn damaged_files_are_found_and_named() {
     mesh.stop().unwrap();
 }
 
-/// Every kind of file there is, each damaged in its ways.
+/// Returns each kind of file with each kind of damage that applies to it.
 fn damages(data: &Path) -> Vec<(PathBuf, Damage)> {
     let mut damages = Vec::new();
     for damage in [Damage::Flip, Damage::Halve, Damage::Empty, Damage::Remove] {
@@ -113,7 +113,7 @@ fn damages(data: &Path) -> Vec<(PathBuf, Damage)> {
             named(data, store, |_| true)
         );
         for table in tables {
-            // Its rows come first. In the middle may be its filter, and RocksDB does without one that is damaged.
+            // Rows come first in a table. The middle may be its filter, and RocksDB tolerates a damaged filter.
             damages.extend([(table.clone(), Damage::FlipAt(1)), (table, Damage::Halve)]);
         }
         for manifest in named(data, store, |name| name.starts_with("MANIFEST")) {
@@ -146,7 +146,7 @@ fn named(data: &Path, store: &str, wanted: impl Fn(&str) -> bool) -> Vec<PathBuf
         .collect()
 }
 
-/// Write-ahead logs that hold something.
+/// Returns the write-ahead logs that are not empty.
 fn written(data: &Path) -> Vec<PathBuf> {
     let logs = named(data, "log", |name| name.ends_with(".log"));
     logs.into_iter()
@@ -154,7 +154,7 @@ fn written(data: &Path) -> Vec<PathBuf> {
         .collect()
 }
 
-/// The node ends with code 4 and says what is damaged.
+/// Checks that the node exits with code 4 and names the damaged file or store.
 fn refuses(mesh: &mut Mesh, file: &Path) -> Result<(), String> {
     let log = mesh.node(VICTIM).unwrap().log.clone();
     let before = fs::metadata(&log).map_or(0, |meta| meta.len());
@@ -181,7 +181,7 @@ fn refuses(mesh: &mut Mesh, file: &Path) -> Result<(), String> {
     }
 }
 
-/// A write that was cut short was never acknowledged by this node: it starts without it and catches up.
+/// The node never acknowledged a torn write. It starts without it and catches up.
 fn torn_tail(mesh: &mut Mesh, kept: &Path, data: &Path) {
     restore(kept, data);
     let last = written(data).pop().unwrap();
@@ -207,7 +207,7 @@ fn a_directory_in_use_and_a_foreign_one_are_refused() {
         "{}",
         busy.stderr
     );
-    // It is as it was for the one that has it.
+    // The node that holds the lock is unaffected.
     mesh.mesh(["peers", "get", "p1"]).ok().unwrap();
 
     mesh.signal(1, Signal::TERM).unwrap();
@@ -246,8 +246,8 @@ fn a_directory_in_use_and_a_foreign_one_are_refused() {
     mesh.stop().unwrap();
 }
 
-/// Starts a node on another's directory: with a configuration and a certificate that are good, but of another mesh,
-/// cluster or number.
+/// Starts a node on another node's directory. Its configuration and certificate are valid, but have another mesh,
+/// cluster or node id.
 fn as_another(mesh: &Mesh, node: &Node, variable: &str) -> Output {
     let choose = |name: &str, own: &str, other: &str| (if variable == name { other } else { own }).to_owned();
     let id = choose("MESHKIT_MESH__ID", &mesh.info().mesh, "other");
@@ -278,7 +278,7 @@ fn as_another(mesh: &Mesh, node: &Node, variable: &str) -> Output {
         .run("meshkit-node", arguments, &variables, mesh.scratch())
 }
 
-/// Some writes, all acknowledged.
+/// Makes some acknowledged writes.
 fn write(mesh: &Mesh, id: &str) {
     register(mesh, id);
     let sdk = client(mesh, "operate");

@@ -1,6 +1,6 @@
-//! A day of operations as one run (M1, M2, M6, M11, S3, X1, X3): somebody cordons, drains, cancels a drain, edits metadata and
-//! settings and takes that back, with the command line and the SDK, while others write; the leader is killed at each step
-//! that is persisted. What was acknowledged is there exactly once, and everybody who watched saw all of it.
+//! A day of operations in one run (M1, M2, M6, M11, S3, X1, X3). An operator cordons, drains, cancels a drain, edits
+//! metadata and settings, and rolls back, with the CLI and the SDK. Other clients write meanwhile. The leader is killed
+//! at each persisted step. Each acknowledged change must exist exactly once, and every watcher must see it.
 
 use std::{
     collections::BTreeMap,
@@ -19,18 +19,18 @@ use serde_json::Value;
 
 use super::{
     drains::Killer,
-    views::{Held, History, lists},
-    watchers::{Form, Taken, Watcher, reached},
+    views::{History, RecordSet, lists},
+    watchers::{EventLog, Form, Watcher, reached},
     watching::Watching,
     world::{SOON, agreed, audit, client, drains_take, finished, register, unique, verify_audit, wait},
 };
 
-/// How long a step of a drain lasts: time enough to see it and to kill who leads.
+/// Duration of a drain step: long enough to observe it and kill the leader.
 const SETTLE: Duration = Duration::from_millis(1_500);
-/// How often a drain is begun, until one is seen at the step that is meant.
+/// Maximum number of drains to start until one is observed at the wanted step.
 const ATTEMPTS: usize = 5;
 
-/// Everybody who watches.
+/// All watchers of the run.
 struct Watchers {
     all: Vec<Watcher>,
     records: Watching,
@@ -38,7 +38,7 @@ struct Watchers {
 }
 
 impl Watchers {
-    /// On every node some, which go on elsewhere or wait for their node where it dies.
+    /// Starts watchers on every node. If their node dies, some move to another and some wait for it.
     fn start(mesh: &Mesh) -> Self {
         let all = vec![
             Watcher::moves(mesh, 1, Form::Sse1),
@@ -55,7 +55,7 @@ impl Watchers {
         }
     }
 
-    /// All were told of everything up to a revision.
+    /// Waits until all watchers have reached a revision.
     fn reach(&self, revision: u64) {
         for watcher in &self.all {
             watcher.reaches(revision);
@@ -64,7 +64,7 @@ impl Watchers {
         self.trail.reaches(revision);
     }
 
-    /// What each was told is the history, and nothing that might be wrong with it would have gone unseen.
+    /// Checks each watcher's events against the history, and checks that planted bugs in them are found.
     fn check(mut self, history: &History, trail: &[AuditRecord], upto: u64) {
         let happened = history.at(upto);
         for watcher in &self.all {
@@ -72,7 +72,7 @@ impl Watchers {
             history.finds_plants(&watcher.told(), upto);
         }
         self.records.interrupt();
-        let mut taken = Taken::default();
+        let mut taken = EventLog::default();
         for document in self.records.documents() {
             taken.take(proto::json::from_slice(document.to_string().as_bytes()).unwrap());
         }
@@ -94,7 +94,7 @@ impl Watchers {
     }
 }
 
-/// The records that `mesh audit tail` has shown.
+/// Returns the records that `mesh audit tail` has printed.
 fn records(documents: &[Value]) -> Vec<AuditRecord> {
     let messages = documents.iter().map(|document| {
         let message: v1::WatchAuditMessage = proto::json::from_slice(document.to_string().as_bytes()).unwrap();
@@ -107,7 +107,7 @@ fn records(documents: &[Value]) -> Vec<AuditRecord> {
     messages.filter_map(record).collect()
 }
 
-/// What was acknowledged: the reason that only this change has, and the revision that the answer named.
+/// Acknowledged changes: the unique reason of each, and the revision in its response.
 #[derive(Default)]
 struct Acknowledged(Mutex<BTreeMap<String, u64>>);
 
@@ -124,7 +124,8 @@ impl Acknowledged {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Each is in the trail once as applied, at that revision; what else has its reason is a retry of it.
+    /// Asserts that each change is applied once in the trail, at its revision. Other records with its reason must be
+    /// retries.
     fn are_there_once(&self, trail: &[AuditRecord]) {
         let mut found: BTreeMap<&str, Vec<&AuditRecord>> = BTreeMap::new();
         for record in trail {
@@ -146,8 +147,8 @@ impl Acknowledged {
     }
 }
 
-/// Sends a change under its one key until it is acknowledged. Answers the revision, and whether that was the answer to an
-/// earlier attempt.
+/// Retries a change under one idempotency key until it is acknowledged. Returns the response, the revision, and true if
+/// the response was replayed.
 fn persist<M: Method>(sdk: &Client, change: &M::Request) -> (M::Response, u64, bool) {
     let deadline = Instant::now() + SOON;
     loop {
@@ -159,7 +160,7 @@ fn persist<M: Method>(sdk: &Client, change: &M::Request) -> (M::Response, u64, b
     }
 }
 
-/// One who writes all day: a label at a time, each acknowledged before the next.
+/// Writes one label at a time until `stop` is set. Each write is acknowledged before the next.
 fn write_all_day(sdk: &Client, peer: &str, stop: &AtomicBool, acknowledged: &Acknowledged) {
     for n in 0.. {
         if stop.load(Ordering::Relaxed) {
@@ -179,7 +180,7 @@ fn write_all_day(sdk: &Client, peer: &str, stop: &AtomicBool, acknowledged: &Ack
     }
 }
 
-/// The operator, and whoever kills leaders behind their back.
+/// The operator, and the killer of leaders.
 struct Day<'m> {
     mesh: &'m mut Mesh,
     killer: Killer,
@@ -188,8 +189,8 @@ struct Day<'m> {
 }
 
 impl Day<'_> {
-    /// Runs `mesh` until it is acknowledged, always under one key, while the leader is killed; and once more when all is
-    /// over: the answer is the same. Answers it.
+    /// Retries `mesh` under one idempotency key while the leader is killed, and returns the response. A later retry
+    /// must get the same response.
     fn mesh_while_the_leader_dies(&mut self, arguments: &[&str]) -> Value {
         let (reason, key) = (unique("of the day"), unique("key"));
         let more = ["--reason", &reason, "--idempotency-key", &key, "--yes", "-o", "json"];
@@ -205,13 +206,13 @@ impl Day<'_> {
             self.killer.kill_leader(self.mesh);
             operator.join().unwrap()
         });
-        assert_eq!(insist(), before, "a retry is answered otherwise");
+        assert_eq!(insist(), before, "a retry got a different response");
         self.acknowledged
             .note(&reason, before["changedRevision"].as_u64().unwrap());
         before
     }
 
-    /// The same with the SDK.
+    /// Retries an SDK call under one idempotency key while the leader is killed, and returns the response.
     fn sdk_while_the_leader_dies<M: Method>(&mut self, change: M::Request, reason: &str) -> M::Response
     where
         M::Request: Sync,
@@ -230,8 +231,8 @@ impl Day<'_> {
         answer
     }
 
-    /// Drains a peer of its own with the leader killed when the operation is at a version; begins anew until it was still at
-    /// it. Answers the operation and when the leader was dead.
+    /// Drains a new peer, and kills the leader while the operation is at `version`. Starts over if it missed that
+    /// version. Returns the operation and the time of the kill.
     fn drain_and_kill_at(&mut self, version: u64) -> (String, SystemTime) {
         for _ in 0..ATTEMPTS {
             self.killer.all_are_back(self.mesh);
@@ -245,7 +246,7 @@ impl Day<'_> {
         panic!("no drain was seen at version {version}");
     }
 
-    /// Registers a peer and begins to drain it. Answers the operation.
+    /// Registers a peer and starts to drain it. Returns the operation.
     fn drain(&self, id: &str) -> String {
         register(self.mesh, id);
         let reason = unique("of the day");
@@ -260,7 +261,7 @@ impl Day<'_> {
         draining.operation
     }
 
-    /// Waits for a version of an operation; false where it is past it already.
+    /// Waits for a version of an operation. Returns false if the operation is already past it.
     fn seen_at(&self, operation: &str, version: u64) -> bool {
         let mut seen = 0;
         let there = wait_until(SOON, "a version of an operation", || {
@@ -285,7 +286,8 @@ impl Day<'_> {
         assert_eq!(self.peer(id).status(), peer::Status::Cordoned);
     }
 
-    /// The leader dies when the drain was begun, when all was moved off, and when it was done; the next one goes on.
+    /// Kills the leader after a drain has started, after its moves, and after its end. The next leader continues the
+    /// drain.
     fn drains(&mut self) -> Vec<(String, u64, SystemTime)> {
         let mut drained = Vec::new();
         for version in 1..=3 {
@@ -301,7 +303,7 @@ impl Day<'_> {
         drained
     }
 
-    /// The leader dies when the drain was begun, and when it was cancelled.
+    /// Kills the leader after a drain has started, and after it was cancelled.
     fn cancels_a_drain(&mut self) -> String {
         let (operation, _) = self.drain_and_kill_at(1);
         let answer = self.mesh_while_the_leader_dies(&["operations", "cancel", &operation]);
@@ -316,7 +318,7 @@ impl Day<'_> {
         operation
     }
 
-    /// By the command line, and by the SDK on top of that.
+    /// Edits metadata with the CLI, then with the SDK.
     fn edits_metadata(&mut self, id: &str) {
         self.mesh_while_the_leader_dies(&["peers", "label", id, "tier=test", "--metadata", "rack=r7"]);
         let (labelled, reason) = (self.peer(id), unique("of the day"));
@@ -336,7 +338,7 @@ impl Day<'_> {
         );
     }
 
-    fn edits_settings_and_goes_back(&mut self) {
+    fn edits_settings_and_rolls_back(&mut self) {
         let read = || wait(self.sdk.get_config(v1::GetConfigRequest {})).unwrap().message;
         let before = read();
         let values = |config: &v1::Config| config.items.iter().map(|item| item.value).collect::<Vec<_>>();
@@ -353,18 +355,18 @@ impl Day<'_> {
     }
 }
 
-/// The answer, where there is one; none where it is to be asked again.
+/// Returns the response, or `None` if the command should be retried.
 fn acknowledgement(output: Output) -> Option<Value> {
     match output.code {
         Some(0) => Some(output.json().unwrap()),
-        // No leader, or none in time.
+        // No leader, or a timeout.
         Some(3 | 7) => None,
         _ => panic!("{output:?}"),
     }
 }
 
 #[test]
-fn a_day_of_operations_is_seen_whole_while_leaders_die() {
+fn watchers_see_every_operation_once_while_leaders_die() {
     let mut mesh = Mesh::start(drains_take(SETTLE)).unwrap();
     let watchers = Watchers::start(&mesh);
     let (acknowledged, stop) = (Acknowledged::default(), AtomicBool::new(false));
@@ -373,8 +375,8 @@ fn a_day_of_operations_is_seen_whole_while_leaders_die() {
     let (drained, cancelled) = thread::scope(|scope| {
         let (acknowledged, stop) = (&acknowledged, &stop);
         scope.spawn(|| write_all_day(&writer.0, &writer.1, stop, acknowledged));
-        // Whatever fails, the writer ends.
-        let _ends = Ends(stop);
+        // Stops the writer even if the test panics.
+        let _ends = StopOnDrop(stop);
         let sdk = client(&mesh, "admin");
         let mut day = Day {
             mesh: &mut mesh,
@@ -387,7 +389,7 @@ fn a_day_of_operations_is_seen_whole_while_leaders_die() {
         let drained = day.drains();
         let cancelled = day.cancels_a_drain();
         day.edits_metadata(&id);
-        day.edits_settings_and_goes_back();
+        day.edits_settings_and_rolls_back();
         day.killer.all_are_back(day.mesh);
         assert!(day.killer.kills >= 10, "{} kills", day.killer.kills);
         (drained, cancelled)
@@ -404,11 +406,11 @@ fn a_day_of_operations_is_seen_whole_while_leaders_die() {
     let (trail, history) = (audit(&mesh), History::read(&mesh));
     acknowledged.are_there_once(&trail);
     for (operation, version, dead) in &drained {
-        the_next_leader_went_on(&trail, operation, *version, *dead);
+        check_next_leader_continued(&trail, operation, *version, *dead);
     }
     cancelled_once(&trail, &cancelled);
     for (kind, revision, items) in shown {
-        let of_kind: Held = history
+        let of_kind: RecordSet = history
             .at(revision)
             .into_iter()
             .filter(|((of, _), _)| of == kind)
@@ -425,18 +427,18 @@ fn a_day_of_operations_is_seen_whole_while_leaders_die() {
     mesh.stop().unwrap();
 }
 
-/// Ends the writer when it is dropped.
-struct Ends<'a>(&'a AtomicBool);
+/// Stops the writer when it is dropped.
+struct StopOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for Ends<'_> {
+impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
 }
 
-/// Each step after the first was persisted once: up to the version at which the leader died by that leader, and after that
-/// by one that came later.
-fn the_next_leader_went_on(trail: &[AuditRecord], operation: &str, version: u64, dead: SystemTime) {
+/// Asserts that each step after the first was persisted once. The killed leader persisted the steps up to `version`,
+/// and a later leader the rest.
+fn check_next_leader_continued(trail: &[AuditRecord], operation: &str, version: u64, dead: SystemTime) {
     let target = format!("operation/{operation}");
     let advances: Vec<_> = trail
         .iter()
@@ -454,7 +456,7 @@ fn the_next_leader_went_on(trail: &[AuditRecord], operation: &str, version: u64,
     }
 }
 
-/// One command ended the drain, with the peer back in the same revision.
+/// Asserts that one command cancelled the drain and returned the peer in the same revision.
 fn cancelled_once(trail: &[AuditRecord], operation: &str) {
     let target = format!("operation/{operation}");
     let cancels: Vec<_> = trail

@@ -1,5 +1,4 @@
-//! What an operator does on an ordinary day (M5): look closer, collect a bundle, see in time that certificates end, and
-//! leave the rest to the service manager.
+//! Routine operations (M5): log levels, support bundles, certificate expiry warnings, and the service manager.
 
 use std::{
     collections::BTreeMap,
@@ -24,7 +23,7 @@ use super::{
 fn lines(mesh: &Mesh, node: u64) -> Vec<Value> {
     let text = fs::read_to_string(&mesh.node(node).unwrap().log).unwrap();
     text.lines()
-        // The last one may not be whole yet.
+        // The last line may be incomplete.
         .filter_map(|line| serde_json::from_str(line).ok())
         .collect()
 }
@@ -40,7 +39,7 @@ fn in_json() -> Options {
     }
 }
 
-/// A read that a follower carries to its leader, which it tells of at `debug`.
+/// Sends a write that a follower forwards to the leader. The follower logs the forwarding at `debug`.
 fn carried(mesh: &Mesh, by: u64, id: &str) {
     let peer = unique("carried");
     let request = json!({ "id": peer, "endpoints": ["127.0.0.1:9000"] });
@@ -52,14 +51,14 @@ fn carried(mesh: &Mesh, by: u64, id: &str) {
 }
 
 #[test]
-fn the_log_level_changes_for_a_while_and_every_line_names_its_request() {
+fn log_level_changes_temporarily_and_every_line_names_its_request() {
     let mesh = Mesh::start(in_json()).unwrap();
     let (leads, at) = (leader(&mesh), follower(&mesh));
     let other = mesh.ids().into_iter().find(|id| *id != leads && *id != at).unwrap();
     let level = |arguments: &[&str]| mesh.mesh([["debug", "log-level"].as_slice(), arguments].concat());
     let node = at.to_string();
 
-    // Before, a request leaves one line: who asked for what, and what came of it.
+    // At the default level, a request logs one line with its principal, action and result.
     let first = unique("request");
     carried(&mesh, at, &first);
     let of = |node: u64, id: &str| -> Vec<Value> {
@@ -80,7 +79,7 @@ fn the_log_level_changes_for_a_while_and_every_line_names_its_request() {
     wait_until(SOON, "the leader's line", || of(leads, &first).len() == 1).unwrap();
     assert_eq!(debug_lines(&mesh, at), 0);
 
-    // One node looks closer, for a while.
+    // Raises the level of one node for a limited time.
     let shown = level(&["info,api_server=debug,raft=debug", "--node", &node, "--for", "10s"])
         .ok()
         .unwrap();
@@ -96,7 +95,7 @@ fn the_log_level_changes_for_a_while_and_every_line_names_its_request() {
     let inner = more.iter().find(|line| line["level"] == "DEBUG").unwrap();
     assert_eq!(inner["span"]["name"], "request", "{inner}");
     assert_eq!(inner["span"]["request_id"], *second, "{inner}");
-    assert_eq!(debug_lines(&mesh, other), 0, "nobody asked that one");
+    assert_eq!(debug_lines(&mesh, other), 0, "the other node's level is unchanged");
     let audited = |what: &str| {
         let is_it = |line: &&Value| line["target"] == "meshkit::audit" && line["message"] == what;
         lines(&mesh, at).iter().filter(is_it).cloned().collect::<Vec<_>>()
@@ -108,12 +107,12 @@ fn the_log_level_changes_for_a_while_and_every_line_names_its_request() {
         "{changed}"
     );
 
-    // It goes back by itself.
+    // The level reverts automatically.
     let back = "the log level is the configured one again";
     wait_until(SOON, back, || audited(back).len() == 1).unwrap();
     quiet(&mesh, at);
 
-    // Or when it is told to. A second change takes the place of the first, whose end then means nothing.
+    // A reset reverts it too. A second change replaces the first, including its expiry.
     level(&["debug", "--all", "--for", "2s"]).ok().unwrap();
     level(&["debug", "--all"]).ok().unwrap();
     std::thread::sleep(Duration::from_secs(3));
@@ -129,18 +128,14 @@ fn the_log_level_changes_for_a_while_and_every_line_names_its_request() {
     mesh.stop().unwrap();
 }
 
-/// From now on nothing is told at `debug`.
+/// Asserts that a node no longer logs at `debug`.
 fn quiet(mesh: &Mesh, node: u64) {
     let seen = debug_lines(mesh, node);
     let id = unique("request");
     carried(mesh, node, &id);
     let told = || lines(mesh, node).iter().any(|line| line["request_id"] == *id);
     wait_until(SOON, "the line of a request", told).unwrap();
-    assert_eq!(
-        debug_lines(mesh, node),
-        seen,
-        "node {node} still tells more than it should"
-    );
+    assert_eq!(debug_lines(mesh, node), seen, "node {node} still logs at debug");
 }
 
 fn refused(mesh: &Mesh) {
@@ -166,7 +161,7 @@ fn refused(mesh: &Mesh) {
 
 // --- The bundle ---
 
-/// The texts in a bundle, by their names without the folder.
+/// Returns the files in a bundle, by name without the folder.
 fn texts(bundle: &Path) -> BTreeMap<String, String> {
     let bytes = fs::read(bundle).unwrap();
     let mut archive = tar::Archive::new(flate2::read::GzDecoder::new(&bytes[..]));
@@ -182,7 +177,7 @@ fn texts(bundle: &Path) -> BTreeMap<String, String> {
     texts
 }
 
-/// Which of the secrets stand in which of the texts, also where a line end is written as an escape.
+/// Returns each secret that occurs in a text, also if its line ends are escaped.
 fn leaks(texts: &BTreeMap<String, String>, secrets: &BTreeMap<String, String>) -> Vec<String> {
     let mut found = Vec::new();
     for (file, text) in texts {
@@ -211,8 +206,8 @@ fn files_below(directory: &Path) -> Vec<PathBuf> {
     files
 }
 
-/// What each node of a mesh can be seen to say and to have been started with.
-fn in_the_open(mesh: &mut Mesh) -> BTreeMap<String, String> {
+/// Returns the log, command line and environment of each node.
+fn exposed_texts(mesh: &mut Mesh) -> BTreeMap<String, String> {
     let mut texts = BTreeMap::new();
     for node in mesh.ids() {
         let log = fs::read_to_string(&mesh.node(node).unwrap().log).unwrap();
@@ -232,7 +227,8 @@ fn in_the_open(mesh: &mut Mesh) -> BTreeMap<String, String> {
     texts
 }
 
-/// Every secret of the mesh: tokens, each line of each private key, the secret of an invitation, and a browser's.
+/// Returns every secret of the mesh: tokens, each line of each private key, a join token, and a browser session's
+/// secrets.
 fn secrets(mesh: &Mesh) -> BTreeMap<String, String> {
     let mut secrets = BTreeMap::new();
     for (who, token) in mesh.info().tokens.by_name() {
@@ -269,23 +265,23 @@ fn secrets(mesh: &Mesh) -> BTreeMap<String, String> {
         .to_owned();
     let csrf = session.json["csrfToken"].as_str().unwrap().to_owned();
     assert!(cookie.len() > 40 && csrf.len() > 40, "{cookie} {csrf}");
-    // Both are used, so that whatever is said of a request can hold them.
+    // Uses both, so that they could appear in a log of the request.
     let browser = admin(mesh)
         .without("authorization")
         .with("cookie", &format!("__Host-meshkit-session={cookie}"))
         .with("mesh-csrf-token", &csrf);
     browser.send("POST", "/meshkit/peers/edge-1:uncordon", &json!({})).ok();
     secrets.insert("a browser's cookie".to_owned(), cookie);
-    secrets.insert("what a browser's page knows".to_owned(), csrf);
+    secrets.insert("a browser's CSRF token".to_owned(), csrf);
     assert!(secrets.len() > 17, "{:?}", secrets.keys());
     secrets
 }
 
 #[test]
-fn a_bundle_holds_what_helps_and_no_secret() {
+fn support_bundle_has_diagnostics_and_no_secret() {
     let mut mesh = Mesh::start(Options::default()).unwrap();
     register(&mesh, "edge-1");
-    // Somebody puts a token where it does not belong.
+    // Plants a token in the reason of a change.
     let planted = mesh.info().tokens.operate.clone();
     let reason = format!("as agreed, with {planted}");
     mesh.mesh(["peers", "cordon", "edge-1", "--yes", "--reason", &reason])
@@ -304,7 +300,7 @@ fn a_bundle_holds_what_helps_and_no_secret() {
     assert_eq!(fs::metadata(&out).unwrap().permissions().mode() & 0o777, 0o600);
     let again = mesh.mesh(arguments);
     assert!(
-        again.code == Some(5) && again.stderr.contains("is there already"),
+        again.code == Some(5) && again.stderr.contains("already exists"),
         "{again:?}"
     );
 
@@ -333,11 +329,11 @@ fn a_bundle_holds_what_helps_and_no_secret() {
     assert!(unanswered.len() == 1 && unanswered[0]["node"] == dead, "{contents}");
     assert!(!texts.keys().any(|name| name.starts_with(&format!("nodes/{dead}/"))));
 
-    assert_eq!(leaks(&in_the_open(&mut mesh), &secrets), [""; 0]);
-    // What was planted was taken out, and nothing else was there.
+    assert_eq!(leaks(&exposed_texts(&mut mesh), &secrets), [""; 0]);
+    // The planted token is redacted, and no other secret is in the bundle.
     assert!(texts["audit.json"].contains("as agreed, with [removed: looks like a credential]"));
     assert_eq!(leaks(&texts, &secrets), [""; 0]);
-    // The scanner does find each of them where it is there.
+    // The scanner finds each secret if it is present.
     for (name, secret) in &secrets {
         texts.insert("planted".to_owned(), format!("{{\"note\": \"{secret}\"}}"));
         let found = leaks(&texts, &secrets);
@@ -346,7 +342,7 @@ fn a_bundle_holds_what_helps_and_no_secret() {
     without_a_quorum(&mut mesh, &secrets);
 }
 
-/// The last node that is left still tells of itself, over REST too.
+/// The last running node still returns its report, also over REST.
 fn without_a_quorum(mesh: &mut Mesh, secrets: &BTreeMap<String, String>) {
     let mut left = mesh.ids();
     left.retain(|node| mesh.is_running(*node).unwrap());
@@ -372,7 +368,7 @@ fn without_a_quorum(mesh: &mut Mesh, secrets: &BTreeMap<String, String>) {
     );
 }
 
-/// Everything of a node is there, and says what it should.
+/// Checks that the bundle has every file of a node, with the expected content.
 fn whole(mesh: &Mesh, node: u64, texts: &BTreeMap<String, String>) {
     let text = |name: &str| texts[&format!("nodes/{node}/{name}")].as_str();
     let value = |name: &str| serde_json::from_str::<Value>(text(name)).unwrap();
@@ -412,7 +408,7 @@ fn whole(mesh: &Mesh, node: u64, texts: &BTreeMap<String, String>) {
 
 // --- Certificates ---
 
-/// Issues a node's certificate anew, for so many days, and has it read.
+/// Renews a node's certificate for `days`, and makes the node reload it.
 fn renew(mesh: &mut Mesh, node: u64, days: u32) {
     let root = mesh.info().ca.parent().unwrap().to_owned();
     let config: toml::Table = fs::read_to_string(&mesh.node(node).unwrap().config)
@@ -431,7 +427,7 @@ fn renew(mesh: &mut Mesh, node: u64, days: u32) {
 }
 
 #[test]
-fn certificates_that_end_soon_are_seen_in_time_on_every_node() {
+fn every_node_warns_of_expiring_certificates() {
     let mut mesh = Mesh::start(Options::default()).unwrap();
     // Right after the start, a node may still be reported as empty.
     wait_until(SOON, "a healthy mesh", || {
@@ -461,7 +457,7 @@ fn certificates_that_end_soon_are_seen_in_time_on_every_node() {
                 .any(|alarm| alarm.name == "CERTIFICATE" && alarm.node == node)
         );
     }
-    // Whichever node is asked, the screen shows what any of them warns of, and which it is.
+    // Every node's status shows the warnings of all nodes, each with the node's id.
     for node in mesh.ids() {
         let shown = mesh.mesh_at(node, ["status"]).unwrap().ok().unwrap().stdout;
         let warning = |of: u64, what: &str| {
@@ -487,7 +483,7 @@ fn now_s() -> u64 {
 // --- The service manager ---
 
 #[test]
-fn the_service_manager_hears_of_a_start_a_life_and_a_stop() {
+fn node_notifies_systemd_of_readiness_watchdog_and_stop() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("notify");
     let socket = UnixDatagram::bind(&path).unwrap();
@@ -544,7 +540,7 @@ fn unit() -> String {
 }
 
 #[test]
-fn the_unit_file_does_not_restart_what_a_person_has_to_look_at() {
+fn unit_file_prevents_restart_after_permanent_failures() {
     let unit = unit();
     let value = |key: &str| {
         let line = unit.lines().find_map(|line| line.strip_prefix(&format!("{key}=")));
@@ -579,14 +575,14 @@ fn systemd_understands_the_unit_file() {
     let unit = unit().replace("/usr/bin/meshkit-node", program.to_str().unwrap());
     let told = match verify("meshkit-node.service", &unit) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            println!("skipped: systemd-analyze is not installed here, so nothing can be said of the unit file");
+            println!("skipped: systemd-analyze is not installed here, so the unit file is not checked");
             return;
         }
         told => told.unwrap(),
     };
     let said = |output: &std::process::Output| String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(told.status.success() && said(&told).is_empty(), "{}", said(&told));
-    // It does say so where it does not understand.
+    // `systemd-analyze` does report an unknown key.
     let told = verify("wrong.service", &unit.replace("WatchdogSec", "WatchdgSec")).unwrap();
     assert!(said(&told).contains("WatchdgSec"), "{}", said(&told));
 }

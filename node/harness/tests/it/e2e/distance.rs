@@ -1,4 +1,4 @@
-//! Voters in distant regions, with the default settings: the mesh takes writes and linearizable reads, and one leader stays.
+//! With default settings, voters in distant regions serve writes and linearizable reads, and keep one leader.
 
 use std::time::{Duration, Instant};
 
@@ -10,14 +10,14 @@ use super::{
     world::{SOON, caller, client, leader, register, status_of, unique},
 };
 
-/// From a node to the switch; twice as long from node to node, and four times there and back.
+/// Latency from a node to the bridge. A round trip between two nodes takes four times as long.
 const TO_SWITCH: Duration = Duration::from_millis(45);
-/// The wires vary by a tenth, either way.
-const FELT: Duration = Duration::from_millis(160);
-/// How long the mesh is used: far longer than a leader lasts that no majority confirms.
+/// The shortest expected round trip, given 10 % of jitter.
+const ROUND_TRIP_MIN: Duration = Duration::from_millis(160);
+/// Duration of the load. It is much longer than a leader lasts without a quorum's confirmation.
 const USED_FOR: Duration = Duration::from_secs(6);
 
-/// The longest round trip that a node measures, by its metrics.
+/// Returns the longest round trip in a node's metrics.
 fn round_trip(mesh: &Mesh, node: u64) -> Duration {
     let text = caller(mesh, node, Wire::H2, "observe").get("/metrics").ok().text;
     let times = text.lines().filter_map(|line| {
@@ -40,8 +40,10 @@ fn distant_voters_serve_with_default_settings() {
     };
     let _wires = network.move_apart(TO_SWITCH).unwrap();
     let mut mesh = Mesh::start_apart(network, Options::default()).unwrap();
-    wait_until(SOON, "the distance to be felt", || {
-        mesh.ids().into_iter().all(|node| round_trip(&mesh, node) >= FELT)
+    wait_until(SOON, "the latency to be measured", || {
+        mesh.ids()
+            .into_iter()
+            .all(|node| round_trip(&mesh, node) >= ROUND_TRIP_MIN)
     })
     .unwrap();
     let sdk = client(&mesh, "read");

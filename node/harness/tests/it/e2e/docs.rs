@@ -1,8 +1,8 @@
-//! What the documents tell people to type is typed here.
+//! Runs the commands in the documentation.
 //!
-//! Every ```` ```console ```` block of README.md, docs/runbooks/ and docs/adding-a-command.md is run, line by line,
-//! against a mesh with the peers that they speak of. What builds or checks the tree is left to `./check`; a line that
-//! no rule here covers fails the test, so that no document can promise what nobody tries.
+//! Runs every ```` ```console ```` block of README.md, docs/runbooks/ and docs/adding-a-command.md, line by line. The
+//! mesh has the peers that the documents name. Commands that build or check the tree are left to `./check`. Any other
+//! line that cannot be run fails the test.
 
 use std::{
     ffi::OsStr,
@@ -19,7 +19,7 @@ use super::{
     world::{caller, register},
 };
 
-/// Commands of the tree itself, which run the tests rather than being run by them.
+/// Commands that build or test the tree, and so cannot run inside a test.
 const LEFT_TO_CHECK: [&str; 5] = ["./demo", "./check", "scripts/setup.sh", "cargo ", "export "];
 
 fn root() -> PathBuf {
@@ -30,9 +30,9 @@ fn root() -> PathBuf {
         .to_owned()
 }
 
-/// Change the mesh for good or take several people, so each is played by itself, in order and between checks: see
-/// [`super::approvals`], [`super::rotation`], [`super::rebalance`], [`super::regions`],
-/// [`super::backup`], [`super::growing`], [`super::upgrade`], [`super::flips`] and [`super::fitness`].
+/// Runbooks that change the mesh permanently or need several people. Each has its own test: see [`super::approvals`],
+/// [`super::rotation`], [`super::rebalance`], [`super::regions`], [`super::backup`], [`super::growing`],
+/// [`super::upgrade`], [`super::flips`] and [`super::fitness`].
 const PLAYED_ELSEWHERE: [&str; 17] = [
     "add-a-region.md",
     "approve-a-change.md",
@@ -53,7 +53,7 @@ const PLAYED_ELSEWHERE: [&str; 17] = [
     "upgrade-a-cluster.md",
 ];
 
-/// Speak of a namespace that is there.
+/// Runbooks that need an existing namespace.
 const OF_SHARDS: [&str; 4] = ["dead-peer.md", "mass-silence.md", "move-shards.md", "stuck-move.md"];
 
 fn documents() -> Vec<PathBuf> {
@@ -66,12 +66,12 @@ fn documents() -> Vec<PathBuf> {
     found
 }
 
-/// The commands of a runbook, in order.
+/// Returns the commands of a runbook, in order.
 pub fn commands_of(runbook: &str) -> Vec<String> {
     commands(&fs::read_to_string(root().join("docs/runbooks").join(runbook)).unwrap())
 }
 
-/// The commands under one heading of a runbook, in order. There are some, or the test that asks is out of date.
+/// Returns the commands under one heading of a runbook, in order. Panics if there are none.
 pub fn commands_under(runbook: &str, heading: &str) -> Vec<String> {
     let text = fs::read_to_string(root().join("docs/runbooks").join(runbook)).unwrap();
     let begin = format!("## {heading}\n");
@@ -82,7 +82,7 @@ pub fn commands_under(runbook: &str, heading: &str) -> Vec<String> {
     found
 }
 
-/// The commands in the console blocks of a document, without prompts; a line that ends in `\` goes on.
+/// Returns the commands in a document's console blocks, without prompts. A trailing `\` continues a line.
 fn commands(text: &str) -> Vec<String> {
     let mut commands = Vec::new();
     let mut inside = false;
@@ -112,14 +112,14 @@ fn without_quick_start(text: &str) -> String {
     sections.filter(|part| !part.starts_with("Quick start\n")).collect()
 }
 
-/// A comment begins with `#` after two blanks, as the documents write it.
+/// Removes a comment. The documents start one with two spaces and `#`.
 fn without_comment(command: &str) -> String {
     command.split("  #").next().unwrap_or_default().trim().to_owned()
 }
 
 #[test]
 fn every_command_in_the_documents_works() {
-    // Signed often, so that there is a checkpoint to export.
+    // Signs often, so that there is a checkpoint to export.
     let often = (
         "MESHKIT_RETENTION__AUDIT_CHECKPOINT_INTERVAL_MS".to_owned(),
         "500".to_owned(),
@@ -151,7 +151,7 @@ fn every_command_in_the_documents_works() {
             run += usize::from(runs(&mesh, &name, &command));
         }
         if of_shards {
-            // The peers are to be as they were: other documents drain them, and nobody here hands shards over.
+            // Restores the peers' state: other documents drain them, and no process here hands shards over.
             let forced = ["--force", "--confirm", "orders", "--wait"];
             let delete = ["namespaces", "delete", "orders"].into_iter().chain(forced);
             mesh.mesh(delete).ok().unwrap();
@@ -164,7 +164,7 @@ fn every_command_in_the_documents_works() {
     mesh.stop().unwrap();
 }
 
-/// Runs a command of a document; answers whether there was one to run.
+/// Runs a command of a document. Returns false if the command is skipped.
 fn runs(mesh: &Mesh, document: &str, command: &str) -> bool {
     if LEFT_TO_CHECK.iter().any(|left| command.starts_with(left)) {
         return false;
@@ -179,7 +179,7 @@ fn runs(mesh: &Mesh, document: &str, command: &str) -> bool {
         "{document}: `{command}` cannot be typed"
     );
     let output = shell(mesh, command);
-    // What asks is refused here, where nobody can answer; then it is answered.
+    // Without a terminal, a command that needs confirmation is refused. Repeats it with `--yes`.
     if output.code == Some(6) && output.stderr.contains("--yes") {
         assert!(!command.contains("--yes"), "{document}: {output:?}");
         shell(mesh, &format!("{command} --yes"))
@@ -187,7 +187,7 @@ fn runs(mesh: &Mesh, document: &str, command: &str) -> bool {
             .unwrap_or_else(|error| panic!("{document}: {error}"));
         return true;
     }
-    // What a script goes by: whether two revisions are the same, whether a change would be refused.
+    // These exit codes are results for scripts: two revisions differ, or a change would be refused.
     let is_answer = match output.code {
         Some(1) => command.starts_with("mesh shards diff "),
         Some(6) => command.starts_with("mesh shards simulate ") || command.contains("--dry-run"),
@@ -204,8 +204,8 @@ fn runs(mesh: &Mesh, document: &str, command: &str) -> bool {
     true
 }
 
-/// Runs a line in a shell: `https://HOSTn:7401` is node n, and `jq` looks whether the members that it is asked for
-/// are there.
+/// Runs a line in a shell. `https://HOSTn:7401` stands for node n. A stand-in for `jq` checks that the named fields
+/// exist.
 pub fn shell(mesh: &Mesh, command: &str) -> Output {
     let mut script = String::from("set -e\n");
     script.push_str("node() { case $1 in\n");
@@ -213,7 +213,7 @@ pub fn shell(mesh: &Mesh, command: &str) -> Output {
         script.push_str(&format!("{node}) echo {} ;;\n", mesh.node(node).unwrap().api));
     }
     script.push_str("esac; }\n");
-    // What comes from a failed command is no JSON, so a pipe hides nothing.
+    // A failed command prints no JSON, so a pipe cannot hide the failure.
     script.push_str("jq() { cat; }\n");
     let mut line = command.replace("https://HOST$n:7401", "$(node $n)");
     for node in mesh.ids() {
@@ -259,7 +259,7 @@ pub fn shell(mesh: &Mesh, command: &str) -> Output {
     output
 }
 
-/// Sends what a `curl` line says, without needing curl.
+/// Sends the request of a `curl` line, without curl.
 fn curl(mesh: &Mesh, document: &str, command: &str) {
     let words = words(command);
     let value = |flag: &str| {
@@ -288,7 +288,7 @@ fn curl(mesh: &Mesh, document: &str, command: &str) {
             );
         }
     }
-    assert!(value("--cacert").is_some(), "{document}: {command} trusts anybody");
+    assert!(value("--cacert").is_some(), "{document}: {command} lacks --cacert");
     let reply = match value("--json") {
         Some(body) => at.raw(
             &value("-X").unwrap_or_else(|| "POST".to_owned()),
@@ -301,7 +301,7 @@ fn curl(mesh: &Mesh, document: &str, command: &str) {
     reply.ok();
 }
 
-/// Splits a line as a shell does, quotes aside from expansion.
+/// Splits a line into words as a shell does, with quotes but without expansion.
 fn words(line: &str) -> Vec<String> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;
@@ -321,7 +321,7 @@ fn words(line: &str) -> Vec<String> {
     words
 }
 
-/// The guide to a new command names files that are there.
+/// Every file that `docs/adding-a-command.md` names must exist.
 #[test]
 fn the_guide_names_files_that_exist() {
     let text = fs::read_to_string(root().join("docs/adding-a-command.md")).unwrap();
@@ -348,7 +348,7 @@ fn the_guide_names_files_that_exist() {
 }
 
 #[test]
-fn blocks_are_read_as_they_are_meant() {
+fn console_blocks_are_parsed() {
     let text = "```console\n$ mesh a   # why\noutput\n$ mesh b \\\n    --c 'd  e'\n```\n$ not this\n```text\n$ nor this\n```\n";
     assert_eq!(commands(text), ["mesh a", "mesh b --c 'd  e'"]);
     assert_eq!(words("curl -H 'A: b c' \"d\"e"), ["curl", "-H", "A: b c", "de"]);

@@ -1,4 +1,4 @@
-//! Drains (M1, M11): through any node, through the death of the leader at each persisted step, and back.
+//! Drains (M1, M11): through any node, across the leader's death at each persisted step, and undone.
 
 use std::time::Duration;
 
@@ -67,7 +67,7 @@ fn the_cli_drains_through_any_node(mesh: &Mesh) {
     }
 }
 
-/// M11: cancelling unwinds, whichever way it is asked for, and is audited.
+/// M11: both `CancelOperation` and `UndrainPeer` undo a running drain, and are audited.
 #[test]
 fn a_cancelled_drain_is_unwound() {
     let mesh = &start_with_slow_drains();
@@ -118,7 +118,7 @@ fn a_cancelled_drain_is_unwound() {
     }
 }
 
-/// Undrain returns a drained peer to what it was; uncordon is refused and points there.
+/// Undrain restores a drained peer's previous status. Uncordon is refused with a hint to undrain.
 fn an_undrained_peer_is_as_it_was_before(mesh: &Mesh) {
     let id = unique("undrained");
     register(mesh, &id);
@@ -141,7 +141,7 @@ fn an_undrained_peer_is_as_it_was_before(mesh: &Mesh) {
         .refused("operation_finished");
 }
 
-/// Asking twice is no second drain.
+/// A second request returns the running drain.
 fn draining_twice_follows_the_same_operation(mesh: &Mesh) {
     let id = unique("twice");
     register(mesh, &id);
@@ -158,7 +158,7 @@ fn draining_twice_follows_the_same_operation(mesh: &Mesh) {
     each_step_once(mesh, operation);
 }
 
-/// X1: the leader dies at each step that a drain persists; the next one goes on from there, and does nothing twice.
+/// X1: the leader dies at each persisted step of a drain. The next leader continues, and repeats no step.
 #[test]
 fn a_drain_outlives_its_leader_at_each_step() {
     let mut mesh = Mesh::start(drains_take(Duration::from_millis(1_500))).unwrap();
@@ -203,10 +203,14 @@ fn at_version(mesh: &Mesh, id: &str, version: u64) {
             .version;
         (seen >= version).then_some(seen)
     });
-    assert_eq!(reached.unwrap(), version, "it went on before it could be seen");
+    assert_eq!(
+        reached.unwrap(),
+        version,
+        "the operation passed this version unobserved"
+    );
 }
 
-/// Every step of an operation was finished by one applied command each, and by no other.
+/// Asserts that exactly one applied command finished each step of an operation.
 fn each_step_once(mesh: &Mesh, id: &str) {
     let target = format!("operation/{id}");
     let applied =

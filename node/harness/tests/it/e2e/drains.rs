@@ -1,5 +1,5 @@
-//! Drains as a workflow (M5, M9, M11): on terms, of several peers at once, through the death of the leader at every step
-//! that is persisted, and back.
+//! Drains as a workflow (M5, M9, M11): deadlines, force, selectors, cancellation, and the leader's death at each
+//! persisted step.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,7 +31,8 @@ on_one_mesh! {
     selectors_work_on_several,
 }
 
-/// Registers peers with a label that only they have, and one without it in the same cluster. Answers the selector.
+/// Registers peers with a unique label, and one more peer without it in the same cluster. Returns the selector and the
+/// ids.
 fn group(mesh: &Mesh, count: usize) -> (String, Vec<String>) {
     let zone = unique("zone");
     let cluster = format!("of-{zone}");
@@ -66,7 +67,7 @@ fn drain_many(mesh: &Mesh, selector: &str, at_once: u32) -> Operation {
     wait(client(mesh, "admin").drain_peers(request)).unwrap().message
 }
 
-/// Follows an operation from a version on; none once it has ended.
+/// Waits for a newer version of an operation. Returns `None` once the operation has ended.
 fn newer(mesh: &Mesh, id: &str, version: u64) -> Option<Operation> {
     let sdk = client(mesh, "read");
     let next = wait_for(SOON, "a newer version", || {
@@ -120,7 +121,7 @@ fn a_deadline_fails_the_drain_and_returns_the_peer(mesh: &Mesh) {
 }
 
 #[test]
-fn force_takes_admin_and_its_name_and_waits_for_nobody() {
+fn forced_drain_needs_admin_and_confirmation_and_skips_waiting() {
     let mesh = &start_with_slow_drains();
     let (selector, peers) = group(mesh, 2);
     let id = &peers[0];
@@ -175,7 +176,7 @@ fn force_takes_admin_and_its_name_and_waits_for_nobody() {
     assert_eq!(record.unwrap().reason, "now");
 }
 
-/// M11: whoever waits for several drains sees that somebody cancelled them, and what has become of each peer.
+/// M11: a waiting client sees that the drains were cancelled, and the final state of each peer.
 fn a_waiter_sees_that_several_drains_were_cancelled(mesh: &Mesh) {
     let (selector, peers) = group(mesh, 3);
     let mut command = mesh.programs().command("mesh");
@@ -186,7 +187,7 @@ fn a_waiter_sees_that_several_drains_were_cancelled(mesh: &Mesh) {
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
     let waiter = command.spawn().unwrap();
-    // One is drained and the next is on its way.
+    // One peer is drained, and the next is draining.
     let running = wait_for(SOON, "one drained, one draining", || {
         let first = peer(mesh, &peers[0]).status() == Status::Drained;
         (first && peer(mesh, &peers[1]).status() == Status::Draining).then(|| peer(mesh, &peers[1]).operation)
@@ -240,8 +241,8 @@ fn finished_or_running(mesh: &Mesh, id: &str) -> Operation {
     wait(client(mesh, "read").get_operation(request)).unwrap().message
 }
 
-/// M9: a dry run shows every check with what was measured, over REST in the document, over gRPC beside the answer; a
-/// refused one as well.
+/// M9: a dry run shows every check with its measured value, even if it is refused. REST returns the preview in the
+/// document, and gRPC alongside the response.
 fn every_check_is_shown_over_every_wire(mesh: &Mesh) {
     let (selector, peers) = group(mesh, 2);
     let id = &peers[0];
@@ -264,8 +265,8 @@ fn every_check_is_shown_over_every_wire(mesh: &Mesh) {
             .map(|change| change["kind"].as_str().unwrap())
             .collect();
         assert_eq!(kinds, BTreeSet::from(["operation", "peer"]));
-        let nobody = json!({ "id": "nobody-of-this-name", "dryRun": true });
-        let refused = at.call("DrainPeer", nobody).refused("not_found");
+        let absent = json!({ "id": "absent", "dryRun": true });
+        let refused = at.call("DrainPeer", absent).refused("not_found");
         let verdicts: Vec<&str> = refused.json["preview"]["checks"]
             .as_array()
             .unwrap()
@@ -304,8 +305,8 @@ fn every_check_is_shown_over_every_wire(mesh: &Mesh) {
         (failed.len(), failed[0].measured.as_str(), failed[0].limit.as_str()),
         (1, "2", "1")
     );
-    // The command line says the same, and exits with it.
-    let shown = mesh.mesh(["peers", "drain", "nobody-of-this-name", "--dry-run"]);
+    // The CLI prints the checks, and exits with the refusal's code.
+    let shown = mesh.mesh(["peers", "drain", "absent", "--dry-run"]);
     assert_eq!(shown.code, Some(1), "{shown:?}");
     assert!(
         shown.stdout.contains("FAILED   the peer exists: 0, limit 1"),
@@ -317,7 +318,7 @@ fn every_check_is_shown_over_every_wire(mesh: &Mesh) {
     assert!(peers.iter().all(|id| peer(mesh, id).status() == Status::Active));
 }
 
-/// M9: the verbs of one peer do the same to all that a selector selects.
+/// M9: each peer command also applies to all peers that a selector matches.
 fn selectors_work_on_several(mesh: &Mesh) {
     let (selector, peers) = group(mesh, 3);
     let run = |verb: &str| {
@@ -332,7 +333,7 @@ fn selectors_work_on_several(mesh: &Mesh) {
     let drained = mesh.mesh(["peers", "drain", "-l", &selector, "--at-once", "3", "--yes", "--wait"]);
     drained.ok().unwrap();
     assert!(peers.iter().all(|id| peer(mesh, id).status() == Status::Drained));
-    // Refused for each, and said so; the exit code is that of the first.
+    // Each refusal is reported. The exit code is that of the first.
     let refused = mesh.mesh(["peers", "uncordon", "-l", &selector]);
     assert_eq!(refused.code, Some(6), "{refused:?}");
     assert!(
@@ -349,8 +350,8 @@ fn selectors_work_on_several(mesh: &Mesh) {
     assert_eq!(mesh.mesh(["peers", "cordon", "-l", &selector, &peers[0]]).code, Some(2));
 }
 
-/// X1, M11: the leader dies at each step that an operation on several peers persists, its own and its first drain's. The
-/// next leader goes on from there: nothing is done twice, and never more at a time than was said.
+/// X1, M11: the leader dies at each persisted step of a multi-peer drain and of its first child drain. The next leader
+/// repeats no step, and keeps the concurrency limit.
 #[test]
 fn several_drains_outlive_their_leader_at_each_step() {
     let mut mesh = Mesh::start(drains_take(Duration::from_millis(1_500))).unwrap();
@@ -360,7 +361,7 @@ fn several_drains_outlive_their_leader_at_each_step() {
     while let Some(now) = newer(&mesh, &operation.id, version) {
         version = now.version;
         killer.kill_leader(&mut mesh);
-        // The steps of the first drain that it began, one by one.
+        // Follows the first child drain step by step.
         if child.is_none()
             && let Some(first) = now.items.iter().find(|item| item.state() == item::State::Draining)
         {
@@ -380,7 +381,8 @@ fn several_drains_outlive_their_leader_at_each_step() {
         (operation::State::Succeeded, 3, 3),
         "{ended:?}"
     );
-    // Began, the first drain's step in between, what came of the first two, the end: some may be seen as one.
+    // The steps are the start, the child's step, the results of the first two drains, and the end. Some may be observed
+    // together.
     assert!(killer.kills >= 3, "{} steps were seen", killer.kills);
     assert!(peers.iter().all(|id| peer(&mesh, id).status() == Status::Drained));
     let most = most_at_once(&audit(&mesh), &peers);
@@ -390,10 +392,10 @@ fn several_drains_outlive_their_leader_at_each_step() {
     mesh.stop().unwrap();
 }
 
-/// Kills the leaders of a mesh, one after the other; each comes back before the next dies.
+/// Kills the leaders of a mesh in turn. Each is restarted before the next is killed.
 pub struct Killer {
     pub kills: usize,
-    /// When the last one was dead.
+    /// The time of the last kill.
     pub killed_at: SystemTime,
     last: Option<u64>,
 }
@@ -419,7 +421,7 @@ impl Killer {
         self.kills += 1;
     }
 
-    /// Waits for the one that was killed last.
+    /// Waits until the last killed node is ready again.
     pub fn all_are_back(&mut self, mesh: &mut Mesh) {
         if let Some(node) = self.last.take() {
             mesh.wait_ready(node, SOON).unwrap();
@@ -427,7 +429,7 @@ impl Killer {
     }
 }
 
-/// How many of the peers were draining at the same time at the most, by the trail; each began and ended once.
+/// Returns the most peers that were draining at once, by the trail. Asserts that each drain started and ended once.
 fn most_at_once(trail: &[AuditRecord], peers: &[String]) -> usize {
     let mut draining: BTreeSet<String> = BTreeSet::new();
     let mut drained: BTreeMap<String, usize> = BTreeMap::new();

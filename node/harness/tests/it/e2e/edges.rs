@@ -1,5 +1,5 @@
-//! Edges of membership, recovery and backups: voters that die at the wrong moment, lost nodes that come back, backups
-//! without a quorum, that break off, or that find no room (X2, M5).
+//! Edge cases of membership, recovery and backups (X2, M5). Voters die during changes, lost nodes return, and backups
+//! lack a quorum, break off or fill the disk.
 
 use std::{
     fs,
@@ -26,7 +26,7 @@ use super::{
     world::{SOON, agreed, follower, leader, register, unique},
 };
 
-/// Enough for a backup to arrive in more than one piece.
+/// Writes enough records for a backup of several chunks.
 fn records(mesh: &Mesh, count: usize) {
     for _ in 0..count {
         register(mesh, &unique("record"));
@@ -34,7 +34,7 @@ fn records(mesh: &Mesh, count: usize) {
 }
 
 #[test]
-fn a_removal_right_after_a_death_stops_nothing() {
+fn removal_right_after_a_voter_dies_keeps_the_quorum() {
     let mut mesh = Mesh::start(Options::default()).unwrap();
     let led = leader(&mesh);
     let others: Vec<u64> = mesh.ids().into_iter().filter(|node| *node != led).collect();
@@ -53,16 +53,16 @@ fn a_removal_right_after_a_death_stops_nothing() {
         );
     }
     let listed = mesh.mesh(["members", "list"]).ok().unwrap().stdout;
-    assert!(!listed.contains("not through"), "{listed}");
+    assert!(!listed.contains("voter change in progress"), "{listed}");
     register(&mesh, &unique("after-refusal"));
 
-    // The dead one may go, and the two that are left serve.
+    // The dead voter can be removed, and the remaining two serve.
     let done = remove(&mesh, others[0], &[]).ok().unwrap();
     assert!(done.stdout.contains("2 vote"), "{done:?}");
     mesh.forget(others[0]).unwrap();
     register(&mesh, &unique("by-two"));
 
-    // Of two that vote one is dead: nothing can be committed, so nothing is begun.
+    // With one of two voters dead, nothing can commit, so the removal does not start.
     mesh.kill(others[1]).unwrap();
     let refused = remove(&mesh, others[1], &["--force"]);
     assert!(!refused.success(), "{refused:?}");
@@ -71,8 +71,8 @@ fn a_removal_right_after_a_death_stops_nothing() {
         .ok()
         .unwrap()
         .stdout;
-    assert!(!listed.contains("not through"), "{listed}");
-    // What one node knows is shown, whatever is read.
+    assert!(!listed.contains("voter change in progress"), "{listed}");
+    // Local reads work for every kind of record.
     let peers = mesh.mesh(["peers", "list", "--consistency", "local", "-o", "name"]);
     assert!(peers.ok().unwrap().stdout.contains("peer/by-two"));
     let majority = mesh.mesh(["peers", "list", "--request-timeout", "3s"]);
@@ -84,7 +84,7 @@ fn a_removal_right_after_a_death_stops_nothing() {
 }
 
 #[test]
-fn a_leader_that_dies_while_a_node_joins_is_no_hindrance() {
+fn join_survives_the_death_of_the_leader() {
     let mut mesh = Mesh::start(Options::default()).unwrap();
     for (node, delay, joiner_too) in [(4, 0, false), (5, 15, true)] {
         mesh.new_node(node).unwrap();
@@ -95,7 +95,7 @@ fn a_leader_that_dies_while_a_node_joins_is_no_hindrance() {
         thread::sleep(Duration::from_millis(delay));
         mesh.kill(led).unwrap();
         if joiner_too {
-            // Whatever it got to, the same command goes on from there.
+            // Repeating the command resumes the join from any point.
             mesh.kill(node).unwrap();
             mesh.join(node, &token).unwrap();
         }
@@ -110,7 +110,7 @@ fn a_leader_that_dies_while_a_node_joins_is_no_hindrance() {
 }
 
 #[test]
-fn the_lost_that_come_back_together_after_a_recovery_stop_by_themselves() {
+fn lost_nodes_that_return_together_after_a_recovery_exit() {
     let mut mesh = Mesh::start(Options {
         nodes: 5,
         ..Options::default()
@@ -128,7 +128,8 @@ fn the_lost_that_come_back_together_after_a_recovery_stop_by_themselves() {
     for node in [1, 2, 3] {
         mesh.restart(node).unwrap();
     }
-    // They welcome each other, and are no majority of the five that they know; one alone tells them.
+    // The two accept each other, but are not a quorum of their five members. One node's report of their removal stops
+    // them.
     for node in [2, 3] {
         let ended = mesh.wait_ended(node, SOON).unwrap().unwrap();
         assert_eq!(ended.code(), Some(6), "{}", mesh.logs());
@@ -148,7 +149,7 @@ fn the_lost_that_come_back_together_after_a_recovery_stop_by_themselves() {
 }
 
 #[test]
-fn a_backup_without_a_quorum_is_what_one_node_has() {
+fn backup_without_a_quorum_needs_local_consistency() {
     let mut mesh = Mesh::start(Options::default()).unwrap();
     records(&mesh, 5);
     let (revision, _) = agreed(&mesh);
@@ -167,9 +168,9 @@ fn a_backup_without_a_quorum_is_what_one_node_has() {
     assert!(saved["revision"].as_u64() >= Some(revision), "{saved}");
     verify(&mesh, &files[1]);
     let said = fs::read_to_string(&mesh.node(left).unwrap().log).unwrap();
-    assert!(said.contains("that the audit trail cannot be told of"), "{said}");
+    assert!(said.contains("backup taken without an audit record"), "{said}");
 
-    // The same where the others take connections and never answer.
+    // A local backup also works if the other nodes accept connections and never respond.
     for node in &others {
         mesh.restart(*node).unwrap();
         mesh.wait_ready(*node, SOON).unwrap();
@@ -202,7 +203,7 @@ fn verify(mesh: &Mesh, file: &Path) {
     mesh.mesh(["backup", "verify", file.to_str().unwrap()]).ok().unwrap();
 }
 
-/// How many files there are whose name begins with this one's.
+/// Counts the files whose name starts with this file's name.
 fn beside(file: &Path) -> usize {
     let name = file.file_name().unwrap().to_str().unwrap();
     let found = fs::read_dir(file.parent().unwrap()).unwrap();
@@ -211,7 +212,7 @@ fn beside(file: &Path) -> usize {
         .count()
 }
 
-/// Passes bytes on to a node, and from it no more than it is told to; what is held back then is lost.
+/// A proxy that stalls after `limit` bytes from the node. Later bytes are lost.
 struct Choke {
     address: SocketAddr,
     passed: Arc<AtomicUsize>,
@@ -224,7 +225,7 @@ impl Choke {
         let address = listener.local_addr().unwrap();
         let (passed, open) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
         let (counts, opens, node) = (passed.clone(), open.clone(), node.to_owned());
-        // It ends with the process.
+        // The thread ends with the process.
         thread::spawn(move || {
             for client in listener.incoming().flatten() {
                 let Ok(server) = TcpStream::connect(&node) else {
@@ -248,7 +249,7 @@ impl Choke {
     }
 }
 
-/// Passes bytes until either side ends; `after` each piece may hold it up, and says whether to go on.
+/// Copies bytes until either side closes. Calls `after` for each chunk: it may block, and returns false to stop.
 fn pass(mut from: TcpStream, mut to: TcpStream, after: impl Fn(usize) -> bool) {
     let mut bytes = [0; 4096];
     while let Ok(read) = from.read(&mut bytes) {
@@ -262,7 +263,7 @@ fn pass(mut from: TcpStream, mut to: TcpStream, after: impl Fn(usize) -> bool) {
 }
 
 #[test]
-fn a_backup_that_breaks_off_is_no_file_and_is_begun_again() {
+fn interrupted_backup_leaves_no_file_and_can_be_repeated() {
     /// More than a handshake, less than the backup.
     const LIMIT: usize = 40_000;
     let mut mesh = Mesh::start(Options::default()).unwrap();
@@ -299,7 +300,7 @@ fn a_backup_that_breaks_off_is_no_file_and_is_begun_again() {
     assert_eq!(beside(&file), 0, "after Ctrl-C");
     choke.open.store(true, Ordering::Relaxed);
 
-    // Killed, it cannot clean up; what it leaves is not taken for a backup, and is no hindrance.
+    // A killed command cannot clean up. Its partial file does not count as a backup, and does not block the next one.
     let (mut running, choke) = begin(&mesh);
     running.signal(Signal::KILL).unwrap();
     running.wait(SOON).unwrap();
@@ -312,7 +313,7 @@ fn a_backup_that_breaks_off_is_no_file_and_is_begun_again() {
     let ended = running.wait(SOON).unwrap();
     let said = fs::read_to_string(mesh.scratch().join("broken.log")).unwrap();
     assert_eq!(ended.code(), Some(3), "{said}");
-    assert!(said.contains("nothing is kept"), "{said}");
+    assert!(said.contains("the partial file was removed"), "{said}");
     assert_eq!(beside(&file), 0, "after the node was killed");
 
     mesh.restart(node).unwrap();
@@ -358,7 +359,7 @@ fn a_full_disk_stops_a_backup_and_a_restore_and_both_can_be_repeated() {
     let file = place.join("full.backup");
     let full = save(&mesh, 1, &file, &[]);
     assert!(
-        full.code == Some(2) && full.stderr.contains("No space left") && full.stderr.contains("a disk with room"),
+        full.code == Some(2) && full.stderr.contains("No space left") && full.stderr.contains("a disk with free space"),
         "{full:?}"
     );
     assert_eq!(beside(&file), 0, "{full:?}");

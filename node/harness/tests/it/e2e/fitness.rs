@@ -1,5 +1,5 @@
-//! Nodes that are not well: disks that are full, one of them or all, by the runbook; and what every node shows of clock
-//! and disk. Flipped bits are in [`super::flips`].
+//! Full disks on one node or on all, handled by the runbook, and the clock and disk metrics. Bit flips are in
+//! [`super::flips`].
 
 use std::{
     ffi::OsStr,
@@ -27,11 +27,11 @@ use super::{
 const RUNBOOK: &str = "disk-full.md";
 
 const MIB: u64 = 1 << 20;
-/// A mark that a disk of a few hundred MiB has.
+/// A soft limit that suits a disk of a few hundred MiB.
 const SOFT: u64 = 64 * MIB;
 const HARD: u64 = 16 * MIB;
 
-/// Node and name of each alarm that there is.
+/// Returns the name and node of each alarm.
 pub fn alarms(mesh: &Mesh) -> Vec<(String, u64)> {
     let output = mesh.mesh(["alarms", "list", "-o", "json"]);
     let shown: Value = serde_json::from_str(&output.stdout).unwrap_or_default();
@@ -43,7 +43,7 @@ pub fn alarms(mesh: &Mesh) -> Vec<(String, u64)> {
     items.into_iter().map(alarm).collect()
 }
 
-/// Waits until these and no others are there.
+/// Waits until exactly these alarms are raised.
 pub fn until_alarms(mesh: &Mesh, expected: &[(&str, u64)]) {
     let expected: Vec<_> = expected
         .iter()
@@ -62,7 +62,7 @@ fn metric(mesh: &Mesh, node: u64, line: &str) -> bool {
     text.lines().any(|found| found == line)
 }
 
-/// Small marks, and everything looked at often.
+/// Returns options with low disk limits and short check intervals.
 pub fn options(more: &[(&str, u64)]) -> Options {
     let marks = [
         ("STORAGE__DISK_SOFT_BYTES", SOFT),
@@ -80,8 +80,7 @@ pub fn options(more: &[(&str, u64)]) -> Options {
     }
 }
 
-/// A test that needs a small disk of its own runs once more, alone, where it may mount one: in a mount namespace, with
-/// a file system in memory for its temporary files. Answers whether this is that run.
+/// Reruns a test alone in a mount namespace, with a small tmpfs for its temporary files. Returns true in the inner run.
 pub fn on_a_small_disk(test: &str, bytes: u64) -> bool {
     const INSIDE: &str = "MESHKIT_TEST_SMALL_DISK";
     if std::env::var_os(INSIDE).is_some() {
@@ -118,7 +117,7 @@ pub fn on_a_small_disk(test: &str, bytes: u64) -> bool {
     false
 }
 
-/// Takes space until only this much is left for whoever writes next.
+/// Fills a disk until only `leave` bytes are free.
 fn fill(directory: &Path, name: &str, leave: u64) -> PathBuf {
     let found = rustix::fs::statvfs(directory).unwrap();
     let free = found.f_bavail * found.f_frsize;
@@ -160,7 +159,7 @@ fn move_to_small_disk(mesh: &mut Mesh, node: u64, bytes: u64) {
     mesh.wait_ready(node, SOON).unwrap();
 }
 
-/// Makes a node the leader whose data is on a small disk of its own.
+/// Moves a node's data to a small disk, and makes that node the leader.
 fn leads_on_small_disk(mesh: &mut Mesh) -> u64 {
     let node = follower(mesh);
     move_to_small_disk(mesh, node, 384 * MIB);
@@ -175,8 +174,8 @@ fn leads_on_small_disk(mesh: &mut Mesh) -> u64 {
 }
 
 #[test]
-fn one_full_disk_stops_nobody() {
-    if !on_a_small_disk("e2e::fitness::one_full_disk_stops_nobody", 4096 * MIB) {
+fn one_full_disk_does_not_stop_the_mesh() {
+    if !on_a_small_disk("e2e::fitness::one_full_disk_does_not_stop_the_mesh", 4096 * MIB) {
         return;
     }
     let mut mesh = Mesh::start(options(&[("STORAGE__STATE_FLUSH_INTERVAL_MS", 300)])).unwrap();
@@ -196,14 +195,14 @@ fn one_full_disk_stops_nobody() {
     assert!(seen[0].stdout.contains("bytes are free"), "{seen:?}");
     assert!(seen.iter().all(|shown| shown.stdout.contains("NOSPACE")), "{seen:?}");
     assert!(ballast.exists(), "the hard mark is not reached");
-    // Who says that it is well while it is not is told again.
+    // A disarmed alarm is raised again if its cause remains.
     let node = full.to_string();
     mesh.mesh(["alarms", "disarm", &node, "nospace", "--reason", "a test"])
         .ok()
         .unwrap();
     until_alarms(&mesh, &[("NOSPACE", full)]);
 
-    // It takes no part in leading, and in everything else. The reserve is for that.
+    // The node does not lead, but still replicates and serves. The ballast file is the reserve for that.
     let more = fill(&data, "MORE", HARD / 2);
     wait_until(SOON, "the ballast to be given up", || !ballast.exists()).unwrap();
     for _ in 0..20 {
@@ -211,7 +210,7 @@ fn one_full_disk_stops_nobody() {
     }
     agreed(&mesh);
 
-    // With nothing left at all it stops rather than promise what it cannot keep, and the others go on.
+    // With no space left, the node stops instead of acknowledging writes that it cannot store. The others continue.
     let rest = fill(&data, "REST", 0);
     wait_until(SOON, "it to stop", || {
         register(&mesh, &unique("meanwhile"));
@@ -223,7 +222,7 @@ fn one_full_disk_stops_nobody() {
     for file in [rest, more, filler] {
         fs::remove_file(file).unwrap();
     }
-    // What takes the space is seen, less is kept, and the node is started.
+    // The runbook finds what uses the space, shortens the retention, and starts the node.
     let done = play(&mut mesh, full, RUNBOOK, "Do", &[0]);
     assert!(done.len() >= 4 && done[0].stdout.contains("tmpfs"), "{done:?}");
     let kept = mesh.mesh(["config", "get", "retention.history"]).ok().unwrap().stdout;
@@ -237,8 +236,8 @@ fn one_full_disk_stops_nobody() {
     mesh.stop().unwrap();
 }
 
-/// One of the others is down, and one is being rebuilt by the leader that runs out of space: that one has no vote yet, and
-/// could not lead.
+/// The leader runs out of space while one follower is down and the other is being rebuilt. That follower cannot vote or
+/// lead yet.
 #[test]
 fn full_leader_hands_over_only_once_another_node_can_lead() {
     let name = "e2e::fitness::full_leader_hands_over_only_once_another_node_can_lead";
@@ -271,9 +270,9 @@ fn full_leader_hands_over_only_once_another_node_can_lead() {
     let filler = fill(&data, "FILLER", SOFT / 2);
     let log = mesh.node(full).unwrap().log.clone();
     let mut said = String::new();
-    wait_until(SOON, "the leader to say that it goes on", || {
+    wait_until(SOON, "the leader to log that it keeps leading", || {
         said = fs::read_to_string(&log).unwrap();
-        said.contains("goes on because no other can")
+        said.contains("no other node can take over")
     })
     .unwrap();
     assert!(said.contains(&format!("node {wiped} is being rebuilt")), "{said}");
@@ -332,7 +331,7 @@ fn the_leader_shows_clocks_and_every_node_its_disk() {
         lines.filter_map(value).collect::<Vec<_>>()
     };
     wait_until(SOON, "three clocks", || offsets(lead).len() == 3).unwrap();
-    // One machine has one clock.
+    // All nodes share this machine's clock.
     assert!(
         offsets(lead).iter().all(|offset| offset.abs() < 1.0),
         "{:?}",

@@ -1,5 +1,5 @@
-//! Shards under peers that act (S10, S11, M11): `meshkit-fleet` plays them over real connections, and looks at every moment
-//! who would serve what. No two ever serve one shard, whatever dies.
+//! Shards on live peers (S10, S11, M11). `meshkit-fleet` simulates the peers over real connections, and continuously
+//! checks which peer serves which shard. Two peers must never serve one shard, whatever fails.
 
 use std::{
     collections::BTreeSet,
@@ -23,20 +23,21 @@ use super::{
     world::{SOON, caller, client, drains_take, leader, wait},
 };
 
-/// Until a fleet of a few hundred peers is served, on a busy machine.
+/// Time limit for a fleet of a few hundred peers to serve, on a busy machine.
 const READY_WITHIN: Duration = Duration::from_secs(120);
-/// Until a silent peer's shards are served by others: suspected after 5 s, dead 12 s later, then moved.
+/// Seconds until other peers serve a silent peer's shards. It is suspected after 5 s and declared dead 12 s later, and
+/// then the shards move.
 const DEATH_WITHIN: u64 = 60;
-/// The default lease and drift: after that nobody serves by a lease of before.
+/// The default lease plus drift. After this time, all earlier leases have expired.
 const LEASES_OVER: Duration = Duration::from_secs(11);
-/// How long a dead peer's shards may be served by nobody: what it takes until it has surely stopped, and as much again.
+/// Maximum time that a dead peer's shards are unserved: twice the time until it has certainly stopped.
 const UNSERVED_MAX: Duration = Duration::from_secs(36);
-/// The drain of 100 shards with the default limits.
+/// Time limit for draining 100 shards with the default limits.
 const DRAIN_MAX: Duration = Duration::from_secs(30);
 /// The time in which a returned peer gets its share without a ramp, on a busy machine.
 const FILLED_WITHIN: Duration = Duration::from_secs(60);
 
-/// Peers that are played.
+/// A running `meshkit-fleet`.
 struct Fleet {
     running: Running,
     orders: ChildStdin,
@@ -126,7 +127,7 @@ impl Fleet {
         self.order(&format!("served {seconds}"), Duration::from_secs(seconds + 10))
     }
 
-    /// How many shards each peer serves.
+    /// Returns the number of shards that a peer serves.
     fn serves(&mut self, peer: &str) -> usize {
         let who = self.order("who", SOON);
         who["who"]
@@ -137,7 +138,7 @@ impl Fleet {
             .count()
     }
 
-    /// Its report, and whether nothing was violated.
+    /// Ends the fleet. Returns its report, and true if there was no violation.
     fn end(mut self) -> (Value, bool) {
         self.send("end");
         let report = self.answer("end", SOON);
@@ -154,7 +155,7 @@ impl Fleet {
     }
 }
 
-/// All shards of the namespace, as the mesh lists them, and the revision of that.
+/// Returns the revision of the list and all shards of the namespace.
 async fn listed(client: &Client) -> (u64, Vec<v1::Shard>) {
     let mut request = ListShardsRequest {
         limit: 1_000,
@@ -225,7 +226,7 @@ fn a_drain_of_a_hundred_shards_moves_each_and_takes_less_than_30_s() {
     let one = shards.iter().find(|shard| shard.owner == "peer-0001").unwrap().shard;
     let took = drain(&mesh, "peer-0001");
     println!("{before} shards drained in {took:?}");
-    // Whose reason it was is found from any shard that moved.
+    // The history of a moved shard names the drain's requester and reason.
     let drained = mesh.mesh(["peers", "get", "peer-0001", "-o", "json"]).ok().unwrap();
     let operation = drained.json().unwrap()["operation"].as_str().unwrap().to_owned();
     let request = v1::ListShardHistoryRequest {
@@ -252,7 +253,8 @@ fn a_drain_of_a_hundred_shards_moves_each_and_takes_less_than_30_s() {
     );
 }
 
-/// Drains a peer while another does as it was told: all of it goes to the third, in a number of revisions that the shards bound.
+/// Drains a peer while a second peer misbehaves as `order` specifies. All shards must move to the third, within a
+/// number of revisions that is bounded by the shard count.
 fn drain_past(order: &str, timeout: &str) {
     let mesh = Mesh::start(drains_take(Duration::from_millis(200))).unwrap();
     let mut fleet = Fleet::start(&mesh, 3, 90, &[]);
@@ -274,18 +276,19 @@ fn drain_past(order: &str, timeout: &str) {
 }
 
 #[test]
-fn a_drain_ends_although_a_peer_refuses_what_it_is_given() {
+fn a_drain_ends_although_a_peer_refuses_new_shards() {
     drain_past("refuse", "90s");
 }
 
 #[test]
 fn a_drain_ends_although_a_peer_never_answers() {
-    // One step's time, which is 60 s, for those that were begun before that was known, and one for the shard that it is tried with.
+    // Moves that started before the peer was known to be mute take one step timeout of 60 s. The shard that probes it
+    // takes another.
     drain_past("mute", "300s");
 }
 
 #[test]
-fn a_peer_that_goes_on_serving_after_it_said_that_it_stopped_is_found() {
+fn peer_that_serves_after_acknowledging_a_stop_is_detected() {
     let mesh = Mesh::start(drains_take(Duration::from_millis(200))).unwrap();
     let mut fleet = Fleet::start(&mesh, 3, 12, &["--plant", "peer-0001"]);
     assert!(fleet.serves("peer-0001") > 0);
@@ -298,16 +301,14 @@ fn a_peer_that_goes_on_serving_after_it_said_that_it_stopped_is_found() {
 }
 
 #[test]
-fn the_shards_of_dead_and_silent_peers_are_served_by_others_and_nobody_serves_twice() {
+fn shards_of_dead_and_silent_peers_fail_over_without_overlap() {
     let mesh = Mesh::start(Options::default()).unwrap();
     let mut fleet = Fleet::start(&mesh, 9, 90, &[]);
     fleet.order("crash peer-0001", SOON);
     fleet.order("cut peer-0002", SOON);
-    wait_until(
-        Duration::from_secs(5),
-        "nobody serves what was the crashed peer's",
-        || fleet.serves("peer-0001") == 0,
-    )
+    wait_until(Duration::from_secs(5), "the crashed peer to serve no shard", || {
+        fleet.serves("peer-0001") == 0
+    })
     .unwrap();
     fleet.served(DEATH_WITHIN);
     assert_eq!((fleet.serves("peer-0001"), fleet.serves("peer-0002")), (0, 0));
@@ -335,7 +336,7 @@ fn the_shards_of_dead_and_silent_peers_are_served_by_others_and_nobody_serves_tw
     fleet.served(20);
     let report = fleet.ends_well();
     let unserved = Duration::from_millis(report["unserved_longest_ms"].as_u64().unwrap());
-    println!("the longest that a shard was served by nobody: {unserved:?}");
+    println!("longest time that a shard was unserved: {unserved:?}");
     assert!(unserved < UNSERVED_MAX, "{report:#}");
 }
 
@@ -389,12 +390,12 @@ fn load_follows_shards_through_a_hand_over_and_the_returned_peer_is_filled() {
     fleet.ends_well();
 }
 
-/// S3: neither a peer that does not hear of it nor a token of before outlives a namespace of the same name.
+/// S3: no peer or fencing token of a deleted namespace is valid in a new namespace of the same name.
 #[test]
-fn a_namespace_that_is_made_again_is_served_by_nobody_twice() {
+fn recreated_namespace_has_no_shard_with_two_servers() {
     let mesh = Mesh::start(Options::default()).unwrap();
     let mut fleet = Fleet::start(&mesh, 4, 40, &[]);
-    // It has what a namespace that is made anew gives to somebody else, and under later tokens than the first.
+    // Gives the peer shards that the new namespace assigns to another peer, under higher tokens than the initial ones.
     let shards = wait(listed(&client(&mesh, "observe"))).1;
     for shard in shards.iter().filter(|shard| shard.owner == "peer-0001").take(4) {
         let id = format!("demo/{}", shard.shard);
@@ -432,7 +433,7 @@ fn a_namespace_that_is_made_again_is_served_by_nobody_twice() {
     fleet.ends_well();
 }
 
-/// How many heartbeats a node has answered, with a lease or without.
+/// Returns the number of heartbeats that a node has handled with this lease result.
 fn heartbeats(mesh: &Mesh, node: u64, lease: &str) -> u64 {
     let text = caller(mesh, node, Wire::H2, "observe").get("/metrics").ok().text;
     let line = format!("meshkit_api_heartbeats_total{{lease=\"{lease}\"}} ");
@@ -440,9 +441,9 @@ fn heartbeats(mesh: &Mesh, node: u64, lease: &str) -> u64 {
     count.map_or(0, |count| count.parse().unwrap())
 }
 
-/// What was lost may have given shards to others, whose leases this history knows nothing of.
+/// The lost history may have assigned shards under leases that the recovered mesh does not know.
 #[test]
-fn after_a_recovery_nobody_serves_before_the_leases_of_what_was_lost_are_over() {
+fn no_lease_is_granted_after_a_recovery_until_old_leases_expire() {
     let mut mesh = Mesh::start(Options::default()).unwrap();
     let mut fleet = Fleet::start(&mesh, 4, 20, &[]);
     mesh.kill_all().unwrap();
@@ -463,13 +464,13 @@ fn after_a_recovery_nobody_serves_before_the_leases_of_what_was_lost_are_over() 
     let waited = began.elapsed();
     println!("the first lease was given after {waited:?}");
     assert!(waited >= LEASES_OVER, "{waited:?}");
-    assert!(heartbeats(&mesh, 1, "none") > 0, "nobody asked before");
+    assert!(heartbeats(&mesh, 1, "none") > 0, "no heartbeat arrived during the wait");
     fleet.served(20);
     fleet.ends_well();
 }
 
 #[test]
-fn a_drain_goes_on_under_another_leader() {
+fn drain_continues_under_a_new_leader() {
     let mut mesh = Mesh::start(drains_take(Duration::from_millis(500))).unwrap();
     let mut fleet = Fleet::start(&mesh, 4, 160, &[]);
     mesh.mesh(["peers", "drain", "peer-0002", "--reason", "kernel update", "--yes"])
@@ -490,7 +491,7 @@ fn a_drain_goes_on_under_another_leader() {
 }
 
 #[test]
-fn a_move_waits_for_slow_peers_and_is_given_up_where_one_cannot() {
+fn move_waits_for_slow_peers_and_is_abandoned_if_the_target_refuses() {
     let mesh = Mesh::start(Options::default()).unwrap();
     let mut fleet = Fleet::start(&mesh, 3, 9, &[]);
     let client = client(&mesh, "admin");
@@ -539,7 +540,7 @@ fn a_move_waits_for_slow_peers_and_is_given_up_where_one_cannot() {
     fleet.ends_well();
 }
 
-/// Peers, shards and watchers: `MESHKIT_FLEET` names others; `scripts/hyperscale.sh` does.
+/// Returns the numbers of peers, shards and watchers. `MESHKIT_FLEET` overrides them, as `scripts/hyperscale.sh` does.
 fn size() -> (u32, u32, usize) {
     let text = std::env::var("MESHKIT_FLEET").unwrap_or_else(|_| "50,1000,20".to_owned());
     let numbers: Vec<u32> = text.split(',').map(|number| number.trim().parse().unwrap()).collect();
@@ -611,7 +612,7 @@ fn a_rolling_restart_leaves_every_watcher_with_the_exact_map() {
     routes_on_without_the_mesh(mesh, maps, &cache);
 }
 
-/// What a map does when the control plane is away, and what the next process begins with.
+/// A shard map keeps routing while the control plane is down, and a new process starts from the cached file.
 fn routes_on_without_the_mesh(mut mesh: Mesh, maps: Vec<ShardMap>, cache: &std::path::Path) {
     let observer = client(&mesh, "observe");
     let key = b"customer-17";
@@ -657,7 +658,7 @@ fn routes_on_without_the_mesh(mut mesh: Mesh, maps: Vec<ShardMap>, cache: &std::
 }
 
 #[test]
-fn dev_plays_peers_and_is_ready_when_every_shard_is_served() {
+fn dev_simulates_peers_and_is_ready_when_every_shard_is_served() {
     let programs = Programs::find().unwrap();
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("mesh");

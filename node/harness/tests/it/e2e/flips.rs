@@ -1,5 +1,5 @@
-//! Bits that change on their own under a running node, on its disk and in its memory: they are found, the node shows
-//! nothing to anybody from then on, and it is built anew by the commands of the runbook.
+//! Bit flips on the disk and in the memory of a running node. The flip is detected, the node stops serving, and the
+//! runbook's commands rebuild it.
 
 use std::{
     collections::BTreeSet,
@@ -25,15 +25,15 @@ use super::{
 
 const RUNBOOK: &str = "corrupt-node.md";
 
-/// No flush but when a node stops: so no new files, and no compaction that could come upon a flip before the scrub.
+/// Flushes only at shutdown. Without new files, no compaction finds a flip before the scrub does.
 const NO_FLUSHES: (&str, u64) = ("STORAGE__STATE_FLUSH_INTERVAL_MS", 3_600_000);
 
 #[test]
-fn a_flip_on_the_disk_beneath_what_is_cached_is_found_by_the_scrub() {
+fn scrub_finds_a_flip_on_disk_although_the_data_is_cached() {
     let mut mesh = Mesh::start(options(&[("STORAGE__SCRUB_INTERVAL_MS", 500), NO_FLUSHES])).unwrap();
     write(&mesh, "p1");
     let victim = follower(&mesh);
-    // What it has goes to its disk, and what is on its disk is read, and cached.
+    // A restart flushes the state to disk, then reads and caches it.
     mesh.signal(victim, Signal::TERM).unwrap();
     mesh.wait_ended(victim, SOON).unwrap();
     mesh.restart(victim).unwrap();
@@ -50,17 +50,17 @@ fn a_flip_on_the_disk_beneath_what_is_cached_is_found_by_the_scrub() {
         found.contains("found by the scrub") && found.contains("checksum"),
         "{found}"
     );
-    set_aside_and_built_anew(&mut mesh, victim);
+    check_quarantine_and_rebuild(&mut mesh, victim);
     mesh.stop().unwrap();
 }
 
 #[test]
-fn a_flip_that_a_compaction_comes_upon_first_stops_the_node() {
+fn flip_found_by_a_compaction_stops_the_node() {
     let mut mesh = Mesh::start(options(&[("STORAGE__STATE_FLUSH_INTERVAL_MS", 500)])).unwrap();
     let victim = follower(&mesh);
     let data = mesh.node(victim).unwrap().data.clone();
-    // Every file as it comes, until there are so many that they are put together. A flip in what was put together already may
-    // lie there for long: rows that only grow are not read again for newer ones.
+    // Flips each new file until there are enough for a compaction. A flip in an already compacted file can stay
+    // undetected, because appending rows does not reread it.
     let (mut flipped, mut done) = (0, BTreeSet::new());
     let sdk = client(&mesh, "operate");
     let (mut changes, mut id) = (0.., String::new());
@@ -84,7 +84,7 @@ fn a_flip_that_a_compaction_comes_upon_first_stops_the_node() {
     assert!(log.contains("checksum mismatch"), "{log}");
     register(&mesh, "p2");
     play(&mut mesh, victim, RUNBOOK, "Do", &[0]);
-    well_again(&mut mesh, victim);
+    check_recovered(&mut mesh, victim);
     mesh.stop().unwrap();
 }
 
@@ -104,13 +104,13 @@ fn a_flip_in_memory_is_found_by_the_scrub() {
         found.contains("found by the scrub") && found.contains("in memory"),
         "{found}"
     );
-    set_aside_and_built_anew(&mut mesh, victim);
+    check_quarantine_and_rebuild(&mut mesh, victim);
     mesh.stop().unwrap();
 }
 
 #[test]
 fn a_flip_in_memory_is_found_by_the_leaders_checkup() {
-    // The scrub comes once an hour.
+    // The scrub runs only once an hour.
     let mut mesh = Mesh::start(options(&[])).unwrap();
     let victim = follower(&mesh);
     let marked = "label-found-nowhere-else-02";
@@ -119,20 +119,20 @@ fn a_flip_in_memory_is_found_by_the_leaders_checkup() {
     if !flip_memory(&mut mesh, victim, marked) {
         return;
     }
-    // Nothing is made of it until the record is; then the victim's history is another than the others'.
+    // The flip has no effect until the record changes. Then the victim's history differs from the others'.
     assert_eq!(alarms(&mesh), []);
     label(&mesh, "p1", "something-else");
     until_alarms(&mesh, &[("CORRUPT", victim)]);
     let found = detail(&mesh);
     assert!(found.contains("that of the majority"), "{found}");
-    set_aside_and_built_anew(&mut mesh, victim);
+    check_quarantine_and_rebuild(&mut mesh, victim);
     mesh.stop().unwrap();
 }
 
-/// How often a peer is changed: its rows fill blocks then.
+/// Enough changes of one peer to fill several blocks.
 const CHANGES: usize = 40;
 
-/// A peer, changed so often.
+/// Registers a peer and changes it [`CHANGES`] times.
 fn write(mesh: &Mesh, id: &str) {
     register(mesh, id);
     let sdk = client(mesh, "operate");
@@ -141,7 +141,7 @@ fn write(mesh: &Mesh, id: &str) {
     }
 }
 
-/// Gives a peer one long label more.
+/// Adds a long label to a peer.
 fn change(sdk: &Client, id: &str, number: usize) {
     let patch = PatchPeerRequest {
         id: id.to_owned(),
@@ -151,7 +151,7 @@ fn change(sdk: &Client, id: &str, number: usize) {
     wait(sdk.patch_peer(patch)).unwrap();
 }
 
-/// A peer with this as a label.
+/// Sets a label on a peer, and registers the peer first if needed.
 fn label(mesh: &Mesh, id: &str, value: &str) {
     if !mesh.mesh(["peers", "get", id]).success() {
         register(mesh, id);
@@ -164,25 +164,25 @@ fn label(mesh: &Mesh, id: &str, value: &str) {
     wait(client(mesh, "operate").patch_peer(patch)).unwrap();
 }
 
-/// The detail of the only alarm.
+/// Returns the detail of the only alarm.
 fn detail(mesh: &Mesh) -> String {
     let shown = mesh.mesh(["alarms", "list", "-o", "json"]).ok().unwrap();
     let shown: serde_json::Value = serde_json::from_str(&shown.stdout).unwrap();
     shown["items"][0]["detail"].as_str().unwrap().to_owned()
 }
 
-/// Flips a bit in blocks of the tables of a node's state that are not done yet: in so many of each, or in all. Answers how many
-/// were flipped.
+/// Flips one bit per block in the state tables that are not in `done`. `blocks` limits the blocks per table. Returns
+/// the number of flips.
 fn flip_tables(data: &Path, blocks: Option<usize>, done: &mut BTreeSet<PathBuf>) -> usize {
     const BLOCK: usize = 4_096;
     let entries = fs::read_dir(data.join("state")).unwrap();
     let paths = entries.map(|entry| entry.unwrap().path());
     let tables = paths.filter(|path| path.extension() == Some(OsStr::new("sst")));
-    // In small ones rows are not most of what there is.
+    // Small tables consist mostly of metadata.
     let large = |path: &PathBuf| fs::metadata(path).is_ok_and(|found| found.len() > 3 * BLOCK as u64);
     let mut flipped = 0;
     for table in tables.filter(large) {
-        // It may be gone by now.
+        // A compaction may have removed the file.
         let opened = File::options().read(true).write(true).open(&table);
         let Ok(file) = opened else {
             continue;
@@ -204,11 +204,11 @@ fn flip_tables(data: &Path, blocks: Option<usize>, done: &mut BTreeSet<PathBuf>)
     flipped
 }
 
-/// Flips a bit in every copy of a text in a node's memory that records, rather than rows and messages, can be made of.
-/// `false`: this machine does not allow it.
+/// Flips a bit in each copy of `text` in a node's memory that may belong to a record. Skips encoded rows and messages.
+/// Returns false if this machine does not allow it.
 fn flip_memory(mesh: &mut Mesh, node: u64, text: &str) -> bool {
     let pid = mesh.node(node).unwrap().pid;
-    // So that nothing moves meanwhile.
+    // Pauses the node so that its memory does not change.
     mesh.signal(node, Signal::STOP).unwrap();
     let flipped = flip_copies(pid, text.as_bytes());
     mesh.signal(node, Signal::CONT).unwrap();
@@ -225,7 +225,7 @@ fn flip_memory(mesh: &mut Mesh, node: u64, text: &str) -> bool {
     }
 }
 
-/// How much memory is looked at at once.
+/// Bytes of memory to scan at once.
 const PIECE: usize = 1 << 20;
 
 fn flip_copies(pid: u32, text: &[u8]) -> io::Result<usize> {
@@ -236,11 +236,11 @@ fn flip_copies(pid: u32, text: &[u8]) -> io::Result<usize> {
     let (mut copies, mut piece) = (0, vec![0; PIECE]);
     let empty = vec![0; PIECE];
     for (from, to) in writable_memory(pid)? {
-        // Pieces overlap by as much as a text that lies across the seam.
+        // Chunks overlap, so that a text across a boundary is found.
         for begin in (from..to).step_by(PIECE - text.len()) {
             let end = to.min(begin + PIECE as u64);
             let bytes = &mut piece[..usize::try_from(end - begin).unwrap()];
-            // Reserved and not there yet, or never touched.
+            // The pages are only reserved, or were never touched.
             if memory.read_exact_at(bytes, begin).is_err() || *bytes == empty[..bytes.len()] {
                 continue;
             }
@@ -258,9 +258,9 @@ fn flip_copies(pid: u32, text: &[u8]) -> io::Result<usize> {
     Ok(copies)
 }
 
-/// Where a text is that is not part of a row or a message: there its length stands before it.
+/// Returns the offsets of `text`, except in encoded rows and messages, where its length precedes it.
 fn copies_in(bytes: &[u8], text: &[u8]) -> Vec<usize> {
-    // In records what stands before it is the end of something else: of all bytes, hardly ever this one.
+    // In a record, the preceding byte is unrelated and rarely equals the length.
     let length = u8::try_from(text.len()).unwrap();
     assert!((1..32).contains(&length) && length != b'\n', "{length}");
     let places = bytes.windows(text.len()).enumerate().skip(1);
@@ -270,7 +270,7 @@ fn copies_in(bytes: &[u8], text: &[u8]) -> Vec<usize> {
         .collect()
 }
 
-/// Where a process keeps what it has allocated: begin and end of each area.
+/// Returns the start and end of each allocated memory area of a process.
 fn writable_memory(pid: u32) -> io::Result<Vec<(u64, u64)>> {
     let mut areas = Vec::new();
     for line in BufReader::new(File::open(format!("/proc/{pid}/maps"))?).lines() {
@@ -293,8 +293,8 @@ fn writable_memory(pid: u32) -> io::Result<Vec<(u64, u64)>> {
     Ok(areas)
 }
 
-/// The node answers nobody and says where to go instead, the others go on, and the runbook helps.
-fn set_aside_and_built_anew(mesh: &mut Mesh, victim: u64) {
+/// The corrupt node refuses requests with a hint, the others keep serving, and the runbook rebuilds it.
+fn check_quarantine_and_rebuild(mesh: &mut Mesh, victim: u64) {
     assert!(mesh.is_running(victim).unwrap(), "it stopped instead");
     let reader = client(mesh, "read");
     let request = GetPeerRequest { id: "p1".to_owned() };
@@ -320,10 +320,10 @@ fn set_aside_and_built_anew(mesh: &mut Mesh, victim: u64) {
         assert!(shown.stdout.contains("CORRUPT"), "{shown:?}");
     }
     play(mesh, victim, RUNBOOK, "Do", &[0]);
-    well_again(mesh, victim);
+    check_recovered(mesh, victim);
 }
 
-fn well_again(mesh: &mut Mesh, victim: u64) {
+fn check_recovered(mesh: &mut Mesh, victim: u64) {
     until_alarms(mesh, &[]);
     let data = mesh.node(victim).unwrap().data.clone();
     assert!(data.with_extension("corrupt").is_dir(), "what was there is kept");

@@ -1,6 +1,6 @@
-//! Whoever means harm over TCP: frames of HTTP/2 that no library sends, requests that trickle, handshakes that are left
-//! open. Each costs a bounded amount of memory, ends soon, and nobody else waits for it. What UDP brings is in
-//! [`super::http3`], what means no harm and is wrong all the same in [`super::bad_input`].
+//! Abuse over TCP: malformed HTTP/2 frames, slow requests, and unfinished handshakes. Each must cost bounded memory,
+//! end soon, and not delay other clients. See [`super::http3`] for UDP, and [`super::bad_input`] for ordinary bad
+//! input.
 
 use std::{
     io::{Read as _, Write as _},
@@ -26,31 +26,31 @@ use super::{
     world::{SOON, caller, follower, stable_leader, tls},
 };
 
-/// Small enough for a test to go over.
+/// Limits that are low enough for a test to exceed.
 const STREAMS: u32 = 16;
 const HEADER_BYTES: u64 = 8_192;
 const HANDSHAKES: usize = 8;
 const HURRY_MS: u64 = 1_500;
-/// What a flood may leave behind in memory, in bytes: the node's own ups and downs, mostly.
+/// Maximum memory growth after a flood, in bytes. It mostly covers the node's normal variation.
 const GROWN_MAX: u64 = 64 * 1024 * 1024;
-/// How long somebody floods.
+/// Duration of a flood.
 const FLOOD: Duration = Duration::from_secs(2);
-/// How long anybody else may wait meanwhile.
+/// Maximum latency for other clients during a flood.
 const SERVED_WITHIN: Duration = Duration::from_secs(5);
-/// Who floods at once.
+/// Number of concurrent flooding clients.
 const FLOODERS: usize = 4;
 
 on_one_mesh! {
-    hasty;
+    tight_limits;
     floods_of_frames_end_and_cost_little,
     header_blocks_without_end_are_cut_off,
-    small_blocks_that_unfold_are_refused,
+    hpack_bombs_are_refused,
     streams_over_the_limit_are_refused,
-    trickles_are_cut_off,
-    handshakes_left_open_hold_a_place_for_a_moment_only,
+    slow_requests_are_cut_off,
+    unfinished_handshakes_release_their_slot_quickly,
 }
 
-fn hasty() -> Options {
+fn tight_limits() -> Options {
     let set = |name: &str, value: u64| (format!("MESHKIT_{name}"), value.to_string());
     let mut options = stable_leader();
     options.environment.extend([
@@ -92,12 +92,13 @@ fn block(method: u8) -> Vec<u8> {
     [&[0x80 | method, 0x87, 0x04, 6][..], b"/livez", &[0x01, 1, b'a']].concat()
 }
 
-/// The number of the n-th stream that a client opens.
+/// Returns the id of the n-th stream that a client opens.
 fn stream(n: u32) -> u32 {
     2 * n + 1
 }
 
-/// A connection on which both have said hello. Somebody else of this address may have all its places for a moment.
+/// Opens a connection and sends the preface. Retries, because other clients of this address may briefly hold all its
+/// slots.
 async fn connected(mesh: &Mesh, node: u64) -> TlsStream<TcpStream> {
     let to = address(mesh, node).to_string();
     let until = Instant::now() + SOON;
@@ -128,15 +129,15 @@ async fn greeted(mesh: &Mesh, to: &str) -> Result<TlsStream<TcpStream>, String> 
     Ok(stream)
 }
 
-/// What the node says until it closes the connection, which it does soon.
-async fn farewell(mut stream: TlsStream<TcpStream>) -> Vec<u8> {
+/// Reads until the node closes the connection, which must happen soon.
+async fn read_until_closed(mut stream: TlsStream<TcpStream>) -> Vec<u8> {
     let mut said = Vec::new();
     let ended = timeout(SOON, stream.read_to_end(&mut said)).await;
     assert!(ended.is_ok(), "the connection was left open");
     said
 }
 
-/// The frames in what a node said: their types and payloads.
+/// Splits received bytes into frame types and payloads.
 fn frames(mut said: &[u8]) -> Vec<(u8, Vec<u8>)> {
     let mut frames = Vec::new();
     while let Some((head, rest)) = said.split_first_chunk::<9>() {
@@ -148,7 +149,7 @@ fn frames(mut said: &[u8]) -> Vec<(u8, Vec<u8>)> {
     frames
 }
 
-/// Others are served, over all forms, while `flood` goes on and after it. Nothing of it stays in memory.
+/// Asserts that other clients are served over every wire during and after `flood`, and that memory stays bounded.
 fn meanwhile_others_are_served(mesh: &Mesh, node: u64, what: &str, flood: impl FnOnce(&AtomicBool) + Send) {
     let before = resident(mesh, node);
     let stop = AtomicBool::new(false);
@@ -182,26 +183,26 @@ fn meanwhile_others_are_served(mesh: &Mesh, node: u64, what: &str, flood: impl F
         .ok();
 }
 
-/// What is sent over and over, the n-th time.
+/// Returns the bytes of the n-th repetition of a flood.
 type Flood = fn(u32) -> Vec<u8>;
 
-/// Floods that a node may answer frame by frame: requests taken back at once, pings, settings, and what says nothing.
-/// Nothing that the node says is read before the flood is over.
+/// Floods of frames that a node may respond to: rapid resets, pings, settings, and empty frames. The client reads
+/// nothing until the flood ends.
 fn floods_of_frames_end_and_cost_little(mesh: &Mesh) {
     let floods: [(&str, Vec<u8>, Flood); 7] = [
-        ("requests that are taken back at once", vec![], |n| {
+        ("rapid resets", vec![], |n| {
             let flags = frame::END_STREAM | frame::END_HEADERS;
             let request = frame(frame::HEADERS, flags, stream(n), &block(2));
             [request, frame(frame::RST_STREAM, 0, stream(n), &8_u32.to_be_bytes())].concat()
         }),
-        ("requests that are made wrong on purpose", vec![], |n| {
+        ("provoked resets", vec![], |n| {
             let request = frame(
                 frame::HEADERS,
                 frame::END_STREAM | frame::END_HEADERS,
                 stream(n),
                 &block(2),
             );
-            // A window may not grow by nothing: the node is to reset the stream itself.
+            // A window update of zero is invalid, so the node must reset the stream.
             [request, frame(frame::WINDOW_UPDATE, 0, stream(n), &[0; 4])].concat()
         }),
         ("pings", vec![], |n| {
@@ -214,11 +215,11 @@ fn floods_of_frames_end_and_cost_little(mesh: &Mesh) {
             frame(frame::PRIORITY, 0, stream(n + 1), &[0, 0, 0, 0, 1])
         }),
         (
-            "data without data",
+            "empty DATA frames",
             frame(frame::HEADERS, frame::END_HEADERS, 1, &block(3)),
             |_| frame(frame::DATA, 0, 1, &[]),
         ),
-        ("frames of a type that nobody knows", vec![], |n| {
+        ("frames of an unknown type", vec![], |n| {
             frame(0xbe, 0, 0, &[n as u8; 64])
         }),
     ];
@@ -233,12 +234,12 @@ fn floods_of_frames_end_and_cost_little(mesh: &Mesh) {
                     while !stop.load(Ordering::Relaxed) {
                         let many: Vec<u8> = (n..n + 200).flat_map(flood).collect();
                         n += 200;
-                        // Cut off, or nothing more is taken.
+                        // The node closed the connection or stopped reading.
                         if !matches!(timeout(FLOOD, stream.write_all(&many)).await, Ok(Ok(()))) {
                             break;
                         }
                     }
-                    farewell(stream).await;
+                    read_until_closed(stream).await;
                 };
                 join((0..FLOODERS).map(|_| one()).collect()).await;
             });
@@ -246,7 +247,7 @@ fn floods_of_frames_end_and_cost_little(mesh: &Mesh) {
     }
 }
 
-/// The head of a request that goes on and on in CONTINUATION frames.
+/// A request's header block continues endlessly in CONTINUATION frames.
 fn header_blocks_without_end_are_cut_off(mesh: &Mesh) {
     let node = follower(mesh);
     meanwhile_others_are_served(mesh, node, "headers without end", |_| {
@@ -268,10 +269,10 @@ fn header_blocks_without_end_are_cut_off(mesh: &Mesh) {
     });
 }
 
-/// A field is put into the table once, and then named by one byte as often as a block has room.
-fn small_blocks_that_unfold_are_refused(mesh: &Mesh) {
+/// An HPACK bomb: one large field enters the dynamic table, and one-byte references to it fill a block.
+fn hpack_bombs_are_refused(mesh: &Mesh) {
     let node = follower(mesh);
-    meanwhile_others_are_served(mesh, node, "headers that unfold", |stop| {
+    meanwhile_others_are_served(mesh, node, "HPACK bomb", |stop| {
         runtime().block_on(async {
             let mut stream = connected(mesh, node).await;
             // Indexed as entry 62: `x` with 3,900 bytes.
@@ -289,8 +290,8 @@ fn small_blocks_that_unfold_are_refused(mesh: &Mesh) {
                     break;
                 }
             }
-            let said = frames(&farewell(stream).await);
-            // 431 as a status is a literal field; what is certain is that no 200 follows the first, which was in order.
+            let said = frames(&read_until_closed(stream).await);
+            // Status 431 is a literal field, so this checks only that no 200 follows the first, valid request.
             let answered = said
                 .iter()
                 .filter(|(of, payload)| *of == frame::HEADERS && payload.first() == Some(&0x88));
@@ -299,7 +300,8 @@ fn small_blocks_that_unfold_are_refused(mesh: &Mesh) {
     });
 }
 
-/// Thousands of requests whose bodies never come: as many as the limit says are looked at, the others are told so.
+/// Opens thousands of requests whose bodies never arrive. The node accepts streams up to the limit, and refuses the
+/// rest.
 fn streams_over_the_limit_are_refused(mesh: &Mesh) {
     let node = follower(mesh);
     meanwhile_others_are_served(mesh, node, "thousands of streams", |_| {
@@ -308,9 +310,9 @@ fn streams_over_the_limit_are_refused(mesh: &Mesh) {
             let opened: Vec<u8> = (0..5_000)
                 .flat_map(|n| frame(frame::HEADERS, frame::END_HEADERS, self::stream(n), &block(3)))
                 .collect();
-            // All of them, unless it is cut off before.
+            // The node may close the connection before all are sent.
             let _ = timeout(FLOOD, stream.write_all(&opened)).await;
-            let said = frames(&farewell(stream).await);
+            let said = frames(&read_until_closed(stream).await);
             let refused = said
                 .iter()
                 .filter(|(of, payload)| *of == frame::RST_STREAM && payload[..] == 7_u32.to_be_bytes());
@@ -320,8 +322,8 @@ fn streams_over_the_limit_are_refused(mesh: &Mesh) {
     });
 }
 
-/// Heads and bodies that come a byte at a time: the connection is not kept for as long as somebody is willing to go on.
-fn trickles_are_cut_off(mesh: &Mesh) {
+/// The node closes a connection whose headers or body arrive one byte at a time.
+fn slow_requests_are_cut_off(mesh: &Mesh) {
     let node = follower(mesh);
     let went_on = AtomicU64::new(0);
     let heads: [(&[u8], &[u8]); 3] = [
@@ -369,7 +371,7 @@ fn trickles_are_cut_off(mesh: &Mesh) {
     assert!(went_on.load(Ordering::Relaxed) > 10, "hardly anything was let in");
 }
 
-/// Waits for all.
+/// Waits for all futures.
 async fn join<F: Future<Output = ()>>(all: Vec<F>) {
     let mut all: Vec<_> = all.into_iter().map(Box::pin).collect();
     std::future::poll_fn(|cx| {
@@ -383,9 +385,9 @@ async fn join<F: Future<Output = ()>>(all: Vec<F>) {
     .await;
 }
 
-/// Nothing, or the beginning of a handshake, over and over: a place comes back after a moment, and those who go on with
-/// theirs find one.
-fn handshakes_left_open_hold_a_place_for_a_moment_only(mesh: &Mesh) {
+/// Clients repeatedly connect and send nothing, or part of a handshake. Their slots are freed quickly, so other
+/// handshakes succeed.
+fn unfinished_handshakes_release_their_slot_quickly(mesh: &Mesh) {
     let node = follower(mesh);
     let to = address(mesh, node);
     meanwhile_others_are_served(mesh, node, "handshakes that are left open", |stop| {
@@ -393,7 +395,7 @@ fn handshakes_left_open_hold_a_place_for_a_moment_only(mesh: &Mesh) {
             let open: Vec<StdStream> = (0..HANDSHAKES / 2)
                 .filter_map(|n| {
                     let mut stream = StdStream::connect(to).ok()?;
-                    // A record that promises a hello of 512 bytes.
+                    // A TLS record that announces a hello of 512 bytes.
                     let begun: &[u8] = [&b""[..], &[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3]][n % 2];
                     stream.write_all(begun).ok()?;
                     Some(stream)
@@ -402,7 +404,7 @@ fn handshakes_left_open_hold_a_place_for_a_moment_only(mesh: &Mesh) {
             for mut stream in open {
                 stream.set_read_timeout(Some(SOON)).unwrap();
                 let ended = stream.read(&mut [0; 64]);
-                // Closed or reset, or told why; not waited for until this side gives up.
+                // The node must close, reset or send an alert before this client times out.
                 let gave_up = matches!(&ended, Err(error) if error.kind() == std::io::ErrorKind::WouldBlock);
                 assert!(!gave_up, "a handshake was left open for {SOON:?}");
             }

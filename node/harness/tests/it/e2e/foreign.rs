@@ -1,5 +1,4 @@
-//! Clients that know nothing of this product: they find out by reflection what it speaks (M2), ask for its health, and
-//! probe it. And those that probe too much (X1).
+//! Generic gRPC clients: reflection (M2), health checks, probes, and the limits on anonymous clients (X1).
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -24,12 +23,12 @@ use tonic_reflection::pb::v1::{
 };
 
 use super::{
-    wire::{Answer, Caller, Wire, runtime},
+    wire::{Caller, RawResponse, Wire, runtime},
     world::{SOON, caller, register, tls, unique},
 };
 
 const CHECK: &str = "/grpc.health.v1.Health/Check";
-/// gRPC's words.
+/// gRPC status codes.
 const OK: &str = "0";
 const NOT_FOUND: &str = "5";
 const UNAUTHENTICATED: &str = "16";
@@ -41,12 +40,12 @@ fn one() -> Options {
     }
 }
 
-fn nobody(mesh: &Mesh, wire: Wire) -> Caller {
+fn anonymous(mesh: &Mesh, wire: Wire) -> Caller {
     Caller::new(&mesh.node(1).unwrap().api, wire, tls(mesh))
 }
 
 #[test]
-fn what_a_node_speaks_can_be_found_out_by_asking_it() {
+fn reflection_and_health_checks_work() {
     let mesh = Mesh::start(one()).unwrap();
     // Both versions have the same messages.
     for version in ["v1", "v1alpha"] {
@@ -54,11 +53,11 @@ fn what_a_node_speaks_can_be_found_out_by_asking_it() {
         services_are_described_whole(&mesh, &path);
     }
     responses_have_a_date(&mesh);
-    health_is_told(&mesh);
+    health_checks_are_served(&mesh);
     mesh.stop().unwrap();
 }
 
-/// Asks the reflection service one thing.
+/// Sends one request to the reflection service.
 fn reflect(at: &Caller, reflection: &str, question: MessageRequest) -> MessageResponse {
     let request = ServerReflectionRequest {
         host: String::new(),
@@ -70,7 +69,7 @@ fn reflect(at: &Caller, reflection: &str, question: MessageRequest) -> MessageRe
     response.message_response.expect("an answer")
 }
 
-/// The files of an answer, by name.
+/// Returns the file descriptors in a response.
 fn files(answer: MessageResponse) -> Vec<FileDescriptorProto> {
     match answer {
         MessageResponse::FileDescriptorResponse(files) => files
@@ -89,7 +88,7 @@ fn services_are_described_whole(mesh: &Mesh, reflection: &str) {
         host: String::new(),
         message_request: Some(list()),
     };
-    let refused = nobody(mesh, Wire::Grpc).grpc_raw(reflection, request.encode_to_vec().into());
+    let refused = anonymous(mesh, Wire::Grpc).grpc_raw(reflection, request.encode_to_vec().into());
     assert_eq!(refused.header("grpc-status"), UNAUTHENTICATED, "{:?}", refused.headers);
 
     let at = caller(mesh, 1, Wire::Grpc, "read");
@@ -106,7 +105,7 @@ fn services_are_described_whole(mesh: &Mesh, reflection: &str) {
         assert!(services.contains(&service), "{service} is not among {services:?}");
     }
 
-    // Every service, and whatever its files stand on.
+    // Fetches every service with the files that it imports.
     let mut known = BTreeMap::new();
     let mut wanted: VecDeque<MessageRequest> = services
         .iter()
@@ -134,7 +133,7 @@ fn services_are_described_whole(mesh: &Mesh, reflection: &str) {
             method.path
         );
     }
-    calls_what_it_learnt(mesh, &pool);
+    call_from_descriptors(mesh, &pool);
     let nothing = ServerReflectionRequest {
         host: String::new(),
         message_request: Some(MessageRequest::FileContainingSymbol("meshkit.v1.Nothing".to_owned())),
@@ -143,8 +142,8 @@ fn services_are_described_whole(mesh: &Mesh, reflection: &str) {
     assert_eq!(unknown.header("grpc-status"), NOT_FOUND, "{:?}", unknown.headers);
 }
 
-/// A call put together from nothing but what reflection said.
-fn calls_what_it_learnt(mesh: &Mesh, pool: &DescriptorPool) {
+/// Builds a call only from the descriptors that reflection returned.
+fn call_from_descriptors(mesh: &Mesh, pool: &DescriptorPool) {
     let id = unique("foreign");
     register(mesh, &id);
     let service = pool.get_service_by_name("meshkit.v1.PeerService").unwrap();
@@ -164,28 +163,28 @@ fn calls_what_it_learnt(mesh: &Mesh, pool: &DescriptorPool) {
 }
 
 /// Health checks need no credential.
-fn health_is_told(mesh: &Mesh) {
-    let ask = |at: &Caller, path: &str, service: &str| -> Answer {
+fn health_checks_are_served(mesh: &Mesh) {
+    let ask = |at: &Caller, path: &str, service: &str| -> RawResponse {
         let request = HealthCheckRequest {
             service: service.to_owned(),
         };
         at.grpc_raw(path, request.encode_to_vec().into())
     };
-    let anybody = nobody(mesh, Wire::Grpc);
+    let prober = anonymous(mesh, Wire::Grpc);
     for service in ["", "meshkit.v1.PeerService", "meshkit.v1.OperationService"] {
-        let answer = ask(&anybody, CHECK, service);
+        let answer = ask(&prober, CHECK, service);
         assert_eq!(answer.header("grpc-status"), OK, "{service}: {:?}", answer.headers);
         let health = HealthCheckResponse::decode(answer.message()).unwrap();
         assert_eq!(health.status(), ServingStatus::Serving, "{service}");
     }
-    let unknown = ask(&anybody, CHECK, "meshkit.v1.Nothing");
+    let unknown = ask(&prober, CHECK, "meshkit.v1.Nothing");
     assert_eq!(unknown.header("grpc-status"), NOT_FOUND, "{:?}", unknown.headers);
 }
 
 fn responses_have_a_date(mesh: &Mesh) {
     for wire in [Wire::H1, Wire::H2, Wire::H3] {
         for path in ["/livez", "/meshkit/peers"] {
-            let answer = nobody(mesh, wire).get(path);
+            let answer = anonymous(mesh, wire).get(path);
             assert!(
                 answer.header("date").ends_with(" GMT"),
                 "{wire:?}: {:?}",
@@ -195,28 +194,28 @@ fn responses_have_a_date(mesh: &Mesh) {
     }
 }
 
-/// Requests by nobody in particular under way on the whole node, in the test below.
-const PLACES: usize = 8;
-/// Connections of one address that have proved nothing, in the test below.
+/// The node's limit on anonymous requests in flight.
+const SLOTS: usize = 8;
+/// The limit on anonymous connections per address.
 const CONNECTIONS: usize = 24;
 
 #[test]
-fn probes_by_nobody_hold_no_places() {
+fn anonymous_probes_cannot_exhaust_a_node() {
     let limit = |name: &str, value: usize| (format!("MESHKIT_LIMITS__{name}"), value.to_string());
     let mesh = Mesh::start(Options {
         nodes: 1,
         environment: vec![
-            limit("REQUESTS_IN_FLIGHT_ANONYMOUS_MAX", PLACES),
+            limit("REQUESTS_IN_FLIGHT_ANONYMOUS_MAX", SLOTS),
             limit("CONNECTIONS_PER_ADDRESS_ANONYMOUS_MAX", CONNECTIONS),
         ],
     })
     .unwrap();
-    places_are_given_back(&mesh);
+    stalled_requests_release_their_slots(&mesh);
     connections_are_bounded(&mesh);
     mesh.stop().unwrap();
 }
 
-/// A body of which nothing ever comes.
+/// A body that never arrives.
 struct Withheld;
 
 impl hyper::body::Body for Withheld {
@@ -228,8 +227,8 @@ impl hyper::body::Body for Withheld {
     }
 }
 
-/// Begins a health check and never says which. Answers what came of it.
-async fn dawdle(at: Caller) -> Result<StatusCode, String> {
+/// Starts a health check and never sends its body. Returns the response's status.
+async fn stall(at: Caller) -> Result<StatusCode, String> {
     let stream = at.tls.connect(&at.address, b"h2").await?;
     let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
     let (mut send, connection) = handshake.await.map_err(|error| error.to_string())?;
@@ -243,12 +242,12 @@ async fn dawdle(at: Caller) -> Result<StatusCode, String> {
     Ok(response.status())
 }
 
-/// Whoever takes every place and says nothing has them for a moment only; meanwhile others are told so at once.
-fn places_are_given_back(mesh: &Mesh) {
-    let probe = nobody(mesh, Wire::H1);
+/// Stalled anonymous requests hold all slots only briefly. Other anonymous requests are refused at once meanwhile.
+fn stalled_requests_release_their_slots(mesh: &Mesh) {
+    let probe = anonymous(mesh, Wire::H1);
     let started = Instant::now();
-    let held: Vec<_> = (0..PLACES)
-        .map(|_| runtime().spawn(dawdle(nobody(mesh, Wire::Grpc))))
+    let held: Vec<_> = (0..SLOTS)
+        .map(|_| runtime().spawn(stall(anonymous(mesh, Wire::Grpc))))
         .collect();
     let full = wait_until(SOON, "all places to be taken", || {
         ["/livez", "/readyz"].iter().all(|page| {
@@ -269,9 +268,9 @@ fn places_are_given_back(mesh: &Mesh) {
         })
     });
     full.unwrap();
-    // Whoever can say who they are has places of their own.
+    // Authenticated clients have separate slots.
     register(mesh, &unique("while-dawdling"));
-    // The ones who dawdle go on dawdling; their places do not wait for them.
+    // The slots are freed although the requests are still stalled.
     let free = wait_until(Duration::from_secs(8), "places to be given back", || {
         probe.get("/livez").status == 200
     });
@@ -281,18 +280,18 @@ fn places_are_given_back(mesh: &Mesh) {
         let ended = runtime().block_on(async { tokio::time::timeout(SOON, dawdler).await });
         ended.expect("it is told").unwrap().expect("in HTTP");
     }
-    // And what it says is bounded too.
-    let long = nobody(mesh, Wire::Grpc).grpc_raw(CHECK, vec![0; 4096].into());
+    // The size of an anonymous request is limited too.
+    let long = anonymous(mesh, Wire::Grpc).grpc_raw(CHECK, vec![0; 4096].into());
     assert_ne!(long.header("grpc-status"), OK, "{:?}", long.headers);
 }
 
-/// Connections over the limit are closed at once, and room is given back.
+/// Connections over the limit are closed at once. Closing connections frees their slots.
 fn connections_are_bounded(mesh: &Mesh) {
-    let at = nobody(mesh, Wire::H1);
+    let at = anonymous(mesh, Wire::H1);
     let mut open = Vec::new();
     runtime().block_on(async {
         for _ in 0..CONNECTIONS * 2 {
-            // Those over the limit may find that out in the handshake, or right after it.
+            // A connection over the limit may fail during the handshake or right after it.
             open.extend(at.tls.connect(&at.address, b"http/1.1").await.ok());
         }
     });

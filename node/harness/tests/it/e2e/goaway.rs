@@ -1,5 +1,5 @@
-//! A connection over HTTP/3 that a node closes, seen by a client that takes GOAWAY at its word: it sends a request again
-//! elsewhere if its number is not below the one in GOAWAY (RFC 9114 §5.2). A request that is being served must be below.
+//! GOAWAY on an HTTP/3 connection that a node closes. A client resends a request if its stream id is not below the id
+//! in GOAWAY (RFC 9114 §5.2). So the id of a request that is being served must be lower.
 
 use std::fs;
 
@@ -18,7 +18,7 @@ use super::{
 
 /// A header block without compression (RFC 9204 §4.5.6), as the HEADERS frame of a request.
 fn headers(fields: &[(&str, &str)]) -> Vec<u8> {
-    // A number behind bits that are taken (RFC 7541 §5.1).
+    // Encodes a prefixed integer (RFC 7541 §5.1).
     fn number(out: &mut Vec<u8>, taken: u8, bits: u32, value: usize) {
         let most = (1_usize << bits) - 1;
         if value < most {
@@ -48,7 +48,7 @@ fn frame(kind: u8, content: &[u8]) -> Vec<u8> {
     [&[kind], &length.to_be_bytes()[..], content].concat()
 }
 
-/// A number as QUIC writes it (RFC 9000 §16).
+/// Reads a QUIC variable-length integer (RFC 9000 §16).
 async fn number(stream: &mut quinn::RecvStream) -> Option<u64> {
     let mut bytes = [0; 8];
     stream.read_exact(&mut bytes[..1]).await.ok()?;

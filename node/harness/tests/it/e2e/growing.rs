@@ -1,4 +1,4 @@
-//! A cluster that grows, shrinks, and has every node replaced, while writes go on (X2), as the runbooks have it.
+//! Grows and shrinks a cluster, and replaces every node, under write load and by the runbooks (X2).
 
 use std::{
     fs,
@@ -20,10 +20,10 @@ use super::{
     world::{SOON, admin, agreed, client, leader, register, short_logs, status_of, unique, verify_audit, wait},
 };
 
-/// For whatever starts a node and lets it catch up on a busy machine.
+/// Time limit for a node to start and catch up on a busy machine.
 pub const JOINED: Duration = Duration::from_secs(60);
 
-/// Somebody who writes all the time, and whose every write has to be acknowledged.
+/// A client that writes continuously. Every write must be acknowledged.
 pub struct Load {
     stop: Arc<AtomicBool>,
     written: Arc<AtomicU64>,
@@ -31,12 +31,12 @@ pub struct Load {
 }
 
 impl Load {
-    /// Begins to write by the SDK, which knows every node of the mesh as it is listed now.
+    /// Starts writing with an SDK client that knows all current nodes.
     pub fn start(mesh: &Mesh) -> Self {
         Self::by(client(mesh, "operate"))
     }
 
-    /// The same by an SDK of the test's own.
+    /// Starts writing with the given SDK client.
     pub fn by(sdk: api_client::Client) -> Self {
         let (stop, written) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let (ends, counts) = (stop.clone(), written.clone());
@@ -67,7 +67,7 @@ impl Load {
         assert!(!self.writer.is_finished(), "{what}: a write failed");
     }
 
-    /// Ends. Answers how many writes were acknowledged, all that were tried.
+    /// Stops writing, and returns the number of writes. All must have been acknowledged.
     pub fn end(self) -> u64 {
         self.stop.store(true, Ordering::Relaxed);
         self.writer.join().unwrap().unwrap();
@@ -75,7 +75,7 @@ impl Load {
     }
 }
 
-/// Invites a node with the command line; answers the file with the token.
+/// Invites a node with the CLI, and returns the path of the join token.
 pub fn invite(mesh: &Mesh, node: u64) -> PathBuf {
     let file = mesh.scratch().join(unique("token"));
     let (number, out) = (node.to_string(), file.to_str().unwrap().to_owned());
@@ -84,7 +84,7 @@ pub fn invite(mesh: &Mesh, node: u64) -> PathBuf {
     file
 }
 
-/// Waits until a node that joins says that it has caught up.
+/// Waits until a joining node reports that it has caught up.
 pub fn caught_up(mesh: &mut Mesh, node: u64) {
     let mut ended = false;
     let waited = wait_until(JOINED, "the new node to catch up", || {
@@ -99,7 +99,7 @@ pub fn caught_up(mesh: &mut Mesh, node: u64) {
     );
 }
 
-/// Lets a member vote; a moment's lag is waited for.
+/// Promotes a learner to voter. Retries while it lags.
 pub fn promote(mesh: &Mesh, node: u64) {
     let mut said = String::new();
     let promoted = wait_until(SOON, "the promotion", || {
@@ -119,7 +119,7 @@ fn grow(mesh: &mut Mesh, node: u64) {
     promote(mesh, node);
 }
 
-/// Removes a node, which has to end with exit code 6 by itself, and then is no node of the mesh any more.
+/// Removes a node from the cluster and from `mesh`. The node must exit by itself with code 6.
 pub fn shrink(mesh: &mut Mesh, node: u64) {
     mesh.mesh(["members", "remove", &node.to_string(), "--yes", "--reason", "a test"])
         .ok()
@@ -128,7 +128,7 @@ pub fn shrink(mesh: &mut Mesh, node: u64) {
     assert!(ended.is_none_or(|status| status.code() == Some(6)), "{ended:?}");
 }
 
-/// Waits until a node that is asked says that so many vote.
+/// Waits until the status reports `count` voters.
 fn voters(mesh: &Mesh, count: usize) {
     let client = client(mesh, "read");
     let node = mesh.ids()[0];
@@ -153,7 +153,7 @@ fn three_grow_to_five_and_shrink_again_under_load() {
     voters(&mesh, 5);
     agreed(&mesh);
 
-    // Five bear the loss of two.
+    // Five voters tolerate the loss of two.
     let led = leader(&mesh);
     let lost: Vec<u64> = mesh.ids().into_iter().filter(|node| *node != led).take(2).collect();
     for node in &lost {
@@ -190,7 +190,7 @@ fn every_node_is_replaced_without_a_failed_write() {
     }
     let written = load.end();
 
-    // Its old members are gone for good: their numbers, and their processes.
+    // The ids of removed members cannot be reused, and their processes cannot rejoin.
     for old in [1, 2, 3] {
         let ran = mesh.mesh(["members", "invite", &old.to_string()]);
         assert!(!ran.success() && ran.stderr.contains("node_removed"), "{ran:?}");
@@ -205,7 +205,7 @@ fn every_node_is_replaced_without_a_failed_write() {
     assert!(agreed(&mesh).0 > written);
     verify_audit(&mesh);
     let list = mesh.mesh(["members", "list"]).ok().unwrap().stdout;
-    assert!(list.contains("removed for good: 1, 2, 3"), "{list}");
+    assert!(list.contains("removed permanently: 1, 2, 3"), "{list}");
     mesh.stop().unwrap();
 }
 
@@ -214,7 +214,7 @@ fn a_node_far_behind_is_built_by_snapshot() {
     let mut mesh = Mesh::start(short_logs(&[("SNAPSHOT_CHUNK_BYTES", "4096")])).unwrap();
     mesh.new_node(4).unwrap();
     let load = Load::start(&mesh);
-    // Each log is cut several times over.
+    // Enough writes to purge each log several times.
     wait_until(JOINED, "writes", || load.written.load(Ordering::Relaxed) > 400).unwrap();
     grow(&mut mesh, 4);
     let said = fs::read_to_string(&mesh.node(4).unwrap().log).unwrap();
@@ -225,7 +225,7 @@ fn a_node_far_behind_is_built_by_snapshot() {
     mesh.stop().unwrap();
 }
 
-/// A runbook's commands, in order. What stays with a machine of its own is done by the harness: starting a node.
+/// Runs a runbook's commands in order. The harness starts the nodes, which the runbook does on other machines.
 fn play(mesh: &mut Mesh, runbook: &str) {
     let place = mesh.info().ca.parent().unwrap().to_owned();
     for command in commands_of(runbook) {
@@ -238,7 +238,7 @@ fn play(mesh: &mut Mesh, runbook: &str) {
             promote(mesh, number);
             continue;
         }
-        // Where it asks, nobody could answer; then it is answered.
+        // Without a terminal, a command that needs confirmation is refused. Repeats it with `--yes`.
         let first = shell(mesh, &place, &command);
         let done = if first.1.contains("--yes") && !command.contains("--yes") {
             shell(mesh, &place, &format!("{command} --yes"))
@@ -269,8 +269,8 @@ fn shell(mesh: &Mesh, place: &Path, command: &str) -> (bool, String) {
     (done.status.success(), said)
 }
 
-/// `--config node-4.toml --token-file token-4`: the node that the harness has prepared, with the certificate that the
-/// runbook made.
+/// Joins the prepared node that `--config node-4.toml --token-file token-4` names, with the certificate from the
+/// runbook.
 fn join(mesh: &mut Mesh, place: &Path, arguments: &str) {
     let words: Vec<&str> = arguments.split_whitespace().collect();
     let ["--config", config, "--token-file", token] = words[..] else {

@@ -1,7 +1,7 @@
-//! The guide to the API (S8): every example of `docs/api/` is run with other people's clients against built programs, and
-//! what it prints is what the guide says.
+//! Runs every example of `docs/api/` with third-party clients against the built programs, and compares the output with
+//! the guide (S8).
 //!
-//! The clients are brought by `scripts/clients.sh`, which `./check` runs.
+//! `./check` runs `scripts/clients.sh`, which installs the clients.
 
 use std::{
     fs,
@@ -14,9 +14,9 @@ use node_harness::{Mesh, Options};
 
 use super::{wire::Wire, world::caller};
 
-/// For everything of one page.
+/// Time limit for all examples of one page.
 const PAGE: Duration = Duration::from_secs(240);
-/// Left to whoever reads: what they bring is here already, or is built by whoever runs the tests.
+/// Commands that install or build what the test already has.
 const LEFT_OUT: [&str; 3] = ["python3 -m venv", "env/bin/pip", "cargo "];
 
 pub fn root() -> PathBuf {
@@ -24,10 +24,10 @@ pub fn root() -> PathBuf {
     here.ancestors().nth(2).unwrap().to_owned()
 }
 
-/// The folder of a set of clients. None where `./check` could not have them, which it lists with the reason.
+/// Returns the folder of a set of clients. Returns `None` if `./check` could not install them and listed the reason.
 ///
 /// # Panics
-/// When they are not there and nobody said why.
+/// The clients are missing, and no reason is set.
 pub fn clients(set: &str) -> Option<PathBuf> {
     if let Ok(why) = std::env::var("MESHKIT_CLIENTS_MISSING") {
         eprintln!("left out: {why}");
@@ -50,12 +50,12 @@ pub fn clients(set: &str) -> Option<PathBuf> {
     Some(folder)
 }
 
-/// A program that talks to a mesh: within a time, in a folder of its own, with nothing but this in its environment.
+/// Returns a command for a client program, with a time limit, the scratch directory, and a minimal environment.
 pub fn client(mesh: &Mesh, set: &Path, program: &Path) -> Command {
     client_within(mesh, set, program, PAGE)
 }
 
-/// The same, within a time of its own.
+/// Like [`client`], with the time limit `within`.
 pub fn client_within(mesh: &Mesh, set: &Path, program: &Path, within: Duration) -> Command {
     let tokens = mesh.info().tokens.by_name();
     let programs = ["/usr/bin", "/bin", "/usr/local/bin"].map(PathBuf::from);
@@ -90,7 +90,7 @@ pub fn ended_well(mut command: Command, what: &str) -> String {
     out
 }
 
-/// A block of a page: its language and what is in it.
+/// Returns the language and content of each code block of a page.
 fn blocks(page: &str) -> Vec<(String, String)> {
     let text = fs::read_to_string(root().join("docs/api").join(page)).unwrap();
     let mut blocks: Vec<(String, String)> = Vec::new();
@@ -113,7 +113,7 @@ fn blocks(page: &str) -> Vec<(String, String)> {
     blocks
 }
 
-/// What is typed in the console blocks of a page, each with what the page says is printed.
+/// Returns the commands in a page's console blocks, each with its documented output.
 fn typed(page: &str) -> Vec<(String, String)> {
     let mut typed: Vec<(String, String)> = Vec::new();
     for (_, block) in blocks(page).iter().filter(|(language, _)| language == "console") {
@@ -128,8 +128,8 @@ fn typed(page: &str) -> Vec<(String, String)> {
     typed
 }
 
-/// Whether a text is as the page says, where `…` stands for anything.
-fn is_as_said(said: &str, text: &str) -> bool {
+/// Returns true if `text` matches the documented output, in which `…` matches anything.
+fn matches_documented(said: &str, text: &str) -> bool {
     let mut parts = said.split('…');
     let Some(mut rest) = text.strip_prefix(parts.next().unwrap_or_default()) else {
         return false;
@@ -145,7 +145,7 @@ fn is_as_said(said: &str, text: &str) -> bool {
     rest.ends_with(last)
 }
 
-/// Types all that a page says, in one shell, and compares what is printed.
+/// Runs all commands of a page in one shell, and compares their output with the page.
 fn type_page(mesh: &Mesh, clients: &Path, page: &str) {
     let typed = typed(page);
     let mut script = String::from("set -e\n");
@@ -162,7 +162,7 @@ fn type_page(mesh: &Mesh, clients: &Path, page: &str) {
         let this: String = this.lines().collect();
         if !said.is_empty() {
             assert!(
-                is_as_said(said, &this),
+                matches_documented(said, &this),
                 "{page}: `{command}` prints\n{this}\nand not\n{said}"
             );
         }
@@ -170,7 +170,7 @@ fn type_page(mesh: &Mesh, clients: &Path, page: &str) {
     }
 }
 
-/// Requests that a node counted with all of these words among their labels.
+/// Returns the number of requests that a node counted with all these words in their labels.
 pub fn counted(mesh: &Mesh, node: u64, words: &[&str]) -> u64 {
     let text = caller(mesh, node, Wire::H2, "observe").get("/metrics").ok().text;
     let samples = text
@@ -182,7 +182,7 @@ pub fn counted(mesh: &Mesh, node: u64, words: &[&str]) -> u64 {
 }
 
 #[test]
-fn curl_does_what_the_guide_says() {
+fn curl_examples_match_the_guide() {
     let Some(clients) = clients("api") else { return };
     let mesh = Mesh::start(Options::default()).unwrap();
     type_page(&mesh, &clients, "rest.md");
@@ -193,7 +193,7 @@ fn curl_does_what_the_guide_says() {
             &["transport=\"h2\"", "api=\"rest\"", "action=\"peers.register\""]
         ) >= 2
     );
-    // And the older protocol, in which one connection carries one request at a time.
+    // HTTP/1.1 works too.
     let mut older = client(&mesh, &clients, Path::new("curl"));
     older.args(["-sS", "--http1.1", "--cacert"]).arg(&mesh.info().ca);
     older.args([
@@ -211,7 +211,7 @@ fn curl_does_what_the_guide_says() {
 }
 
 #[test]
-fn python_does_what_the_guide_says() {
+fn python_examples_match_the_guide() {
     let Some(clients) = clients("api") else { return };
     let mesh = Mesh::start(Options::default()).unwrap();
     std::os::unix::fs::symlink(root().join("proto"), mesh.scratch().join("proto")).unwrap();
@@ -234,7 +234,7 @@ fn python_does_what_the_guide_says() {
     );
     let counts = |words: &[&str]| counted(&mesh, 1, words);
     assert!(counts(&["api=\"grpc\"", "transport=\"h2\"", "action=\"peers.watch\""]) >= 2);
-    // It says h3 itself; the node counted it so as well, the refusal and the stream too.
+    // The node must count the example's requests as h3, including the refusal and the stream.
     assert_eq!(
         counts(&["transport=\"h3\"", "action=\"peers.register\"", "code=\"ok\""]),
         1
@@ -251,7 +251,7 @@ fn python_does_what_the_guide_says() {
 }
 
 #[test]
-fn the_rust_example_does_what_the_guide_says() {
+fn rust_example_matches_the_guide() {
     let blocks = blocks("rust.md");
     let of = |wanted: &str| &blocks.iter().find(|(language, _)| language == wanted).unwrap().1;
     let source = fs::read_to_string(root().join("api/client/examples/guide.rs")).unwrap();
@@ -271,9 +271,9 @@ fn the_rust_example_does_what_the_guide_says() {
     mesh.stop().unwrap();
 }
 
-/// The page on shards: curl, then Python and Rust on what curl has made.
+/// The page on shards: runs curl, then Python and Rust on the namespace that curl created.
 #[test]
-fn what_the_guide_says_of_shards_is_so() {
+fn shard_examples_match_the_guide() {
     let Some(clients) = clients("api") else { return };
     let mesh = Mesh::start(Options::default()).unwrap();
     let stubs = mesh.scratch();
@@ -335,9 +335,14 @@ fn rebalancer_examples_print_what_the_guide_shows() {
 }
 
 #[test]
-fn what_is_said_is_compared() {
-    assert!(is_as_said("a…c", "abc") && is_as_said("ac", "ac") && is_as_said("a…", "abc") && is_as_said("…c", "abc"));
-    assert!(!is_as_said("a…c", "abd") && !is_as_said("ab", "abc") && !is_as_said("b…", "abc"));
-    assert!(!is_as_said("a…x…c", "abc"));
+fn documented_output_matches_with_wildcards() {
+    assert!(
+        matches_documented("a…c", "abc")
+            && matches_documented("ac", "ac")
+            && matches_documented("a…", "abc")
+            && matches_documented("…c", "abc")
+    );
+    assert!(!matches_documented("a…c", "abd") && !matches_documented("ab", "abc") && !matches_documented("b…", "abc"));
+    assert!(!matches_documented("a…x…c", "abc"));
     assert!(typed("rest.md").len() > 20 && typed("rest.md").iter().any(|(_, said)| said.contains('…')));
 }

@@ -1,6 +1,6 @@
-//! Compaction: what is let go of is gone everywhere, what is kept is whole, and the trail can still be verified.
+//! History compaction: compacted revisions are gone on every node, the rest is complete, and the trail still verifies.
 //!
-//! One test, since history has to be old before it may go, and waiting for that takes a minute of mesh time.
+//! This is one test, because history must be a minute old in mesh time before it can be compacted.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use super::{
     world::{SOON, agreed, caller, client, follower, leader, register, unique, verify_audit, wait},
 };
 
-/// Retries are answered for this long at the least, so history of that age stays.
+/// The minimum retention of idempotency keys. Younger history cannot be compacted.
 const NEEDED: Duration = Duration::from_secs(60);
 
 fn at(mesh: &Mesh, wire: Wire) -> Caller {
@@ -28,7 +28,7 @@ fn floor(mesh: &Mesh, node: u64) -> u64 {
     shown.json().unwrap()["oldestRevision"].as_u64().unwrap()
 }
 
-/// Writes of three kinds, some of them under a key.
+/// Makes writes of three kinds.
 fn write(mesh: &Mesh, rounds: usize) {
     let at = at(mesh, Wire::H2);
     for round in 0..rounds {
@@ -41,7 +41,7 @@ fn write(mesh: &Mesh, rounds: usize) {
 }
 
 #[test]
-fn history_is_let_go_of_and_what_is_kept_is_whole() {
+fn compaction_removes_old_history_and_keeps_the_rest_verifiable() {
     let often = ("MESHKIT_RETENTION__AUDIT_CHECKPOINT_RECORDS".to_owned(), "5".to_owned());
     let mut mesh = Mesh::start(Options {
         environment: vec![often],
@@ -51,7 +51,7 @@ fn history_is_let_go_of_and_what_is_kept_is_whole() {
     let leads = at(&mesh, Wire::H2);
     let once = json!({ "id": "kept", "endpoints": ["127.0.0.1:9000"], "idempotencyKey": "kept-1" });
     leads.call("RegisterPeer", once.clone()).ok();
-    // Retries are answered for as short as may be.
+    // Sets the shortest allowed retention of idempotency keys.
     leads
         .call(
             "PatchConfig",
@@ -68,7 +68,7 @@ fn history_is_let_go_of_and_what_is_kept_is_whole() {
     let peers_page = observe.call("ListPeers", json!({ "limit": 2 })).ok();
     let old_config = leads.call("ListConfigVersions", json!({ "limit": 50 })).ok();
 
-    refused_before_its_time(&mesh, to);
+    early_compaction_is_refused(&mesh, to);
     // The export must include the last checkpoint below `to`, which the leader signs in the background.
     mesh.mesh(["audit", "checkpoints", "--out", exported]).ok().unwrap();
     let floor_now = compacted(&mesh, to);
@@ -80,12 +80,12 @@ fn history_is_let_go_of_and_what_is_kept_is_whole() {
         seen.unwrap();
     }
     everything_below_is_refused(&mesh, floor_now, &first_page.json, &peers_page.json, &old_config.json);
-    // The key is remembered from when keys were remembered for longer; what it was answered with is gone.
+    // The key was stored under the longer retention, but its response is compacted.
     let retry = at(&mesh, Wire::H2).call("RegisterPeer", once).refused("compacted");
     assert_eq!(retry.json["revision"], floor_now);
-    the_trail_still_holds(&mesh, exported, floor_now);
+    trail_still_verifies(&mesh, exported, floor_now);
 
-    // Gone from disk and after a restart as well; what is kept is there.
+    // The compaction survives a restart, and so does the remaining history.
     agreed(&mesh);
     let victim = follower(&mesh);
     mesh.kill(victim).unwrap();
@@ -96,11 +96,11 @@ fn history_is_let_go_of_and_what_is_kept_is_whole() {
     assert_eq!(floor(&mesh, victim), floor_now);
     verify_audit(&mesh);
 
-    retention_goes_on_by_itself(&mesh, floor_now);
+    retention_compacts_automatically(&mesh, floor_now);
     mesh.stop().unwrap();
 }
 
-fn refused_before_its_time(mesh: &Mesh, to: u64) {
+fn early_compaction_is_refused(mesh: &Mesh, to: u64) {
     let at_once = at(mesh, Wire::H2).call("CompactHistory", json!({ "revision": to }));
     let refused = at_once.refused("history_in_use");
     assert_eq!(refused.json["retryable"], json!(false));
@@ -122,7 +122,7 @@ fn refused_before_its_time(mesh: &Mesh, to: u64) {
             .refused("scope_missing");
         assert_eq!(refused.str("missingScope"), "mesh.admin");
     }
-    // Nobody is there to ask, so it is not done.
+    // Without a terminal, compaction needs `--yes`.
     let asked = mesh
         .mesh(["history", "compact", "--keep", "7d"])
         .expect_code(6)
@@ -139,10 +139,10 @@ fn refused_before_its_time(mesh: &Mesh, to: u64) {
     );
 }
 
-/// Compacts as soon as it may be; a dry run says the same before.
+/// Compacts as soon as the history is old enough, and returns the new floor. A dry run must predict it.
 fn compacted(mesh: &Mesh, to: u64) -> u64 {
     let request = |dry: bool| json!({ "revision": to, "dryRun": dry, "reason": "room", "ticket": "CHG-3" });
-    // Mesh time moves with commands: a dry run looks at the last one.
+    // Only commands advance mesh time, and a dry run uses the time of the last one.
     let dry = wait_for(NEEDED * 3, "history old enough", || {
         std::thread::sleep(Duration::from_millis(500));
         register(mesh, &unique("tick"));
@@ -174,7 +174,7 @@ fn everything_below_is_refused(mesh: &Mesh, floor: u64, audit: &Value, peers: &V
             .call("ListAuditRecords", json!({ "limit": 1, "afterRevision": floor - 1 }))
             .ok();
         assert_eq!(just.json["items"], whole.json["items"]);
-        // A list that was begun below the floor cannot go on.
+        // A listing that started below the floor cannot continue.
         let list = json!({ "limit": 2, "cursor": peers["nextCursor"] });
         let revision = peers["revision"].as_u64().unwrap();
         if revision < floor {
@@ -199,7 +199,7 @@ fn everything_below_is_refused(mesh: &Mesh, floor: u64, audit: &Value, peers: &V
         .call("RollbackConfig", json!({ "toRevision": 2 }))
         .refused("compacted");
     assert_eq!(refused.json["revision"], floor);
-    // The settings as they were at the floor, although they changed last before it.
+    // The settings at the floor are available, although they last changed before it.
     at.call("RollbackConfig", json!({ "toRevision": floor, "dryRun": true }))
         .ok();
     let listed = mesh.mesh(["audit", "list", "--action", "mesh.init"]).ok().unwrap();
@@ -215,7 +215,7 @@ fn everything_below_is_refused(mesh: &Mesh, floor: u64, audit: &Value, peers: &V
     );
 }
 
-fn the_trail_still_holds(mesh: &Mesh, exported: &str, floor: u64) {
+fn trail_still_verifies(mesh: &Mesh, exported: &str, floor: u64) {
     for node in mesh.ids() {
         let verify = ["audit", "verify", "--checkpoint", exported, "-o", "json"];
         let report = mesh.mesh_at(node, verify).unwrap().ok().unwrap().json().unwrap();
@@ -228,8 +228,8 @@ fn the_trail_still_holds(mesh: &Mesh, exported: &str, floor: u64) {
         assert!(report["exportedPruned"].as_u64() > Some(0), "{report}");
     }
     let shown = mesh.mesh(["audit", "verify"]).ok().unwrap().stdout;
-    assert!(shown.contains("behind a signed checkpoint"), "{shown}");
-    // A checkpoint of another trail right below the floor is noticed.
+    assert!(shown.contains("after a signed checkpoint"), "{shown}");
+    // Verification detects a forged checkpoint right below the floor.
     let mut forged: Value = serde_json::from_str(&std::fs::read_to_string(exported).unwrap()).unwrap();
     let items = forged["items"].as_array_mut().unwrap();
     let anchor = items
@@ -247,8 +247,8 @@ fn the_trail_still_holds(mesh: &Mesh, exported: &str, floor: u64) {
     );
 }
 
-/// With a limit on revisions, the leader lets go of what is over it as soon as it may.
-fn retention_goes_on_by_itself(mesh: &Mesh, floor_before: u64) {
+/// With a limit on revisions, the leader compacts the excess as soon as it is old enough.
+fn retention_compacts_automatically(mesh: &Mesh, floor_before: u64) {
     let client = client(mesh, "admin");
     let settings = json!({ "settings": { "retention.history_revisions": 40 } });
     at(mesh, Wire::H2).call("PatchConfig", settings).ok();

@@ -1,5 +1,5 @@
-//! Runbooks that are typed on the machine of one node: paths and the service manager are those of an installed node, so
-//! a test puts its own in their place.
+//! Runs runbooks that are meant for a node's machine. Replaces the installed paths and the service manager with the
+//! test's own.
 
 use std::{path::Path, process::Stdio};
 
@@ -8,16 +8,16 @@ use rustix::process::Signal;
 
 use super::{docs::commands_under, world::SOON};
 
-/// Where the runbooks have the data directory of a node.
+/// A node's data directory in the runbooks.
 const DATA: &str = "/var/lib/meshkit/data";
-/// And what it is in.
+/// The parent of [`DATA`].
 const HOME: &str = "/var/lib/meshkit";
 
-/// Types the commands under one heading of a runbook on the machine of a node, and answers what each printed. A node that
-/// is started by them is waited for. Commands that ask are answered.
+/// Runs the commands under one heading of a runbook for a node, and returns the output of each. Waits for a node that
+/// they start, and confirms prompts.
 ///
 /// # Panics
-/// Where one ends with a code that `codes` does not hold.
+/// A command exits with a code that is not in `codes`.
 pub fn play(mesh: &mut Mesh, node: u64, runbook: &str, heading: &str, codes: &[i32]) -> Vec<Output> {
     let mut printed = Vec::new();
     for command in commands_under(runbook, heading) {
@@ -41,7 +41,7 @@ pub fn play(mesh: &mut Mesh, node: u64, runbook: &str, heading: &str, codes: &[i
 fn service(mesh: &mut Mesh, node: u64, verb: &str) {
     match verb {
         "stop meshkit-node" => {
-            // It may have ended by itself.
+            // The node may have exited already.
             if mesh.is_running(node).unwrap() {
                 mesh.signal(node, Signal::TERM).unwrap();
             }

@@ -1,5 +1,5 @@
-//! HTTP/3: every kind of call where TCP is blocked, counted as what it is, and what bad input over UDP gets: bounded
-//! cost, a refusal that says so, no effect on others.
+//! HTTP/3: every kind of call works and is counted while TCP is blocked. Bad input over UDP has a bounded cost, gets a
+//! clear refusal, and does not affect other clients.
 
 use std::{
     collections::HashMap,
@@ -27,31 +27,31 @@ use super::{
     world::{SOON, audit, caller, follower, leader, registration, stable_leader, tls, unique},
 };
 
-/// Small enough for a test to go over.
+/// Limits that are low enough for a test to exceed.
 const HANDSHAKES: usize = 8;
 const STREAMS: usize = 16;
 const HEADER_BYTES: usize = 8_192;
 const HURRY_MS: u64 = 1_500;
 
 on_one_mesh! {
-    hasty;
-    files_polls_and_pages_go_where_tcp_does_not,
-    watches_go_where_tcp_does_not,
-    answers_are_those_of_http2,
+    tight_limits;
+    downloads_polls_and_pages_work_without_tcp,
+    watches_work_without_tcp,
+    responses_equal_those_of_http2,
     http3_is_announced_over_tcp_and_falling_back_is_counted,
     forwarded_requests_keep_their_transport,
-    whoever_leaves_is_forgotten_at_once,
+    abandoned_requests_are_cancelled_at_once,
     garbage_on_the_port_costs_little,
-    half_a_handshake_holds_a_place_for_a_moment_only,
+    unfinished_handshakes_release_their_slot_quickly,
     streams_are_bounded,
-    requests_that_never_become_whole_are_counted,
+    too_many_incomplete_requests_close_the_connection,
     headers_over_the_limit_are_refused,
     requests_that_were_cut_off_do_nothing,
-    who_reads_nothing_is_cut_off,
-    who_asks_nothing_is_sent_away,
+    client_that_does_not_read_is_disconnected,
+    idle_anonymous_client_is_disconnected,
 }
 
-fn hasty() -> Options {
+fn tight_limits() -> Options {
     let set = |name: &str, value: u64| (format!("MESHKIT_{name}"), value.to_string());
     let mut options = stable_leader();
     options.environment.extend([
@@ -66,13 +66,13 @@ fn hasty() -> Options {
     options
 }
 
-/// Where a node's API is.
+/// Returns the address of a node's API.
 pub fn address(mesh: &Mesh, node: u64) -> SocketAddr {
     let api = &mesh.node(node).unwrap().api;
     api.strip_prefix("https://").unwrap().parse().unwrap()
 }
 
-/// What a node's `/metrics` says of the samples whose names and labels hold all of these words, added up.
+/// Returns the sum of a node's metric samples whose name and labels contain all these words.
 pub fn counted(mesh: &Mesh, node: u64, words: &[&str]) -> u64 {
     let text = caller(mesh, node, Wire::H2, "observe").get("/metrics").ok().text;
     let samples = text
@@ -101,12 +101,12 @@ pub fn cut(mesh: &Mesh, node: u64, reason: &str) -> u64 {
     )
 }
 
-/// A connection to a node, as nobody in particular.
+/// Opens an anonymous connection to a node.
 async fn connected(mesh: &Mesh, node: u64) -> Client {
     tls(mesh).connect_h3(&address(mesh, node).to_string()).await.unwrap()
 }
 
-/// A request of `who`.
+/// Builds a GET request with the token of `who`.
 fn get(mesh: &Mesh, who: &str, path: &str) -> Request<Empty<Bytes>> {
     let request = Request::get(format!("https://localhost{path}"));
     let token = mesh.info().tokens.by_name()[who];
@@ -115,10 +115,10 @@ fn get(mesh: &Mesh, who: &str, path: &str) -> Request<Empty<Bytes>> {
 }
 
 async fn soon<T>(what: impl Future<Output = T>) -> T {
-    tokio::time::timeout(SOON, what).await.expect("nothing came of it")
+    tokio::time::timeout(SOON, what).await.expect("timed out")
 }
 
-/// Others are served, over both.
+/// Asserts that other clients are served over TCP and UDP.
 fn others_are_served(mesh: &Mesh, node: u64) {
     for wire in [Wire::H2, Wire::H3, Wire::GrpcH3] {
         let start = Instant::now();
@@ -133,10 +133,10 @@ fn others_are_served(mesh: &Mesh, node: u64) {
     }
 }
 
-/// A way to a node that UDP goes and TCP does not.
+/// A relay to a node that passes UDP, but not TCP.
 pub struct UdpOnly {
     pub address: SocketAddr,
-    /// Nothing of the node's reaches the clients any more.
+    /// If set, the relay drops the node's datagrams.
     deaf: Arc<AtomicBool>,
     passing: JoinHandle<()>,
 }
@@ -188,8 +188,8 @@ async fn pass_back(back: Arc<UdpSocket>, front: Arc<UdpSocket>, client: SocketAd
     }
 }
 
-/// What the table of [`super::verbs`] sends that way are all verbs; these are what no verb is.
-fn files_polls_and_pages_go_where_tcp_does_not(mesh: &Mesh) {
+/// [`super::verbs`] sends every verb over UDP. This test covers downloads, long polls and plain pages.
+fn downloads_polls_and_pages_work_without_tcp(mesh: &Mesh) {
     let node = leader(mesh);
     let way = UdpOnly::to(address(mesh, node));
     let token = mesh.info().tokens.by_name()["admin"];
@@ -207,21 +207,21 @@ fn files_polls_and_pages_go_where_tcp_does_not(mesh: &Mesh) {
             .ok();
         assert_eq!(polled.str("id"), operation);
     }
-    // A stream as a file, longer than any window that begins.
+    // A download that is larger than any initial flow-control window.
     let at = Caller::new(&format!("https://{}", way.address), Wire::H3, tls(mesh)).bearer(token);
     let file = mesh.scratch().join(unique("over-udp"));
     let backup = at.bytes("/meshkit/backup").unwrap();
     assert_eq!(backup.status, 200);
     fs::write(&file, &backup.body).unwrap();
     mesh.mesh(["backup", "verify", file.to_str().unwrap()]).ok().unwrap();
-    // And what nobody needs to be known for.
-    let nobody = Caller::new(&format!("https://{}", way.address), Wire::H3, tls(mesh));
-    assert_eq!(nobody.get("/livez").status, 200);
-    nobody.get("/meshkit/peers").refused("unauthenticated");
+    // Anonymous pages work too.
+    let anonymous = Caller::new(&format!("https://{}", way.address), Wire::H3, tls(mesh));
+    assert_eq!(anonymous.get("/livez").status, 200);
+    anonymous.get("/meshkit/peers").refused("unauthenticated");
     wait_until(SOON, "an access log line with h3", || mesh.logs().contains("h3")).unwrap();
 }
 
-/// Reads on until what came holds a word.
+/// Reads until the received text contains `word`.
 async fn read_until(body: &mut Body, text: &mut String, word: &str) {
     while !text.contains(word) {
         let frame = soon(body.frame()).await;
@@ -230,7 +230,7 @@ async fn read_until(body: &mut Body, text: &mut String, word: &str) {
     }
 }
 
-fn watches_go_where_tcp_does_not(mesh: &Mesh) {
+fn watches_work_without_tcp(mesh: &Mesh) {
     let node = follower(mesh);
     let way = UdpOnly::to(address(mesh, node));
     let open = || counted(mesh, node, &["meshkit_api_watches{"]);
@@ -255,13 +255,13 @@ fn watches_go_where_tcp_does_not(mesh: &Mesh) {
         .ok();
     runtime().block_on(read_until(&mut events, &mut text, &id));
     assert_eq!(open(), before + 1);
-    // Nothing more happens, and nobody listens any more: that is noticed all the same.
+    // The node notices that the client left, even without further events.
     drop(events);
     wait_until(Duration::from_secs(5), "the watch to end", || open() == before).unwrap();
     drop(client);
 }
 
-fn answers_are_those_of_http2(mesh: &Mesh) {
+fn responses_equal_those_of_http2(mesh: &Mesh) {
     let node = leader(mesh);
     let id = unique("same");
     caller(mesh, node, Wire::H3, "admin")
@@ -323,7 +323,7 @@ fn http3_is_announced_over_tcp_and_falling_back_is_counted(mesh: &Mesh) {
             at.clone().with("mesh-transport-downgrade", word).get("/livez").ok();
         }
     }
-    // Over HTTP/3 nobody has fallen back, whatever they say.
+    // A downgrade header on an HTTP/3 request is not counted.
     caller(mesh, node, Wire::H3, "read")
         .with("mesh-transport-downgrade", "timeout")
         .get("/livez")
@@ -347,12 +347,12 @@ fn forwarded_requests_keep_their_transport(mesh: &Mesh) {
         assert_eq!(record.transport, "h3");
     }
     assert!(counted_h3(mesh, led, "peers.register", "rest") > 0);
-    // What is not carried is sent on: the answer says where.
+    // Without forwarding, a follower redirects the client.
     let redirected = caller(mesh, node, Wire::H3, "admin").call("RegisterPeer", registration(&unique("sent-on")));
     assert_eq!(redirected.status, 307, "{redirected:?}");
 }
 
-fn whoever_leaves_is_forgotten_at_once(mesh: &Mesh) {
+fn abandoned_requests_are_cancelled_at_once(mesh: &Mesh) {
     let node = leader(mesh);
     let id = unique("left");
     let at = caller(mesh, node, Wire::H2, "admin");
@@ -376,7 +376,7 @@ fn whoever_leaves_is_forgotten_at_once(mesh: &Mesh) {
         })
         .collect();
     let begun = wait_until(SOON, "the polls to begin", || in_flight() == 6);
-    // A finished operation answers at once: there is nothing to leave then.
+    // A finished operation returns at once, so there is no poll to abandon.
     if begun.is_err() {
         assert!(
             polls.iter().all(JoinHandle::is_finished),
@@ -390,7 +390,7 @@ fn whoever_leaves_is_forgotten_at_once(mesh: &Mesh) {
     }
     wait_until(Duration::from_secs(5), "the polls to be forgotten", || in_flight() == 1).unwrap();
     assert!(left.elapsed() < Duration::from_secs(5));
-    // The connection is as good as before.
+    // The connection still works.
     runtime().block_on(async {
         let answer = soon(client.send(get(mesh, "read", "/meshkit/peers?limit=1")))
             .await
@@ -399,7 +399,7 @@ fn whoever_leaves_is_forgotten_at_once(mesh: &Mesh) {
     });
 }
 
-/// The memory of a node's process, in bytes.
+/// Returns the resident memory of a node's process, in bytes.
 pub fn resident(mesh: &Mesh, node: u64) -> u64 {
     let pid = mesh.node(node).unwrap().pid;
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
@@ -423,7 +423,7 @@ fn garbage_on_the_port_costs_little(mesh: &Mesh) {
                     let length = [1, 20, 1_200, 1_452][(n as usize >> 8) % 4];
                     let mut datagram: Vec<u8> = (0..length).map(|at: u32| (at.wrapping_mul(n) >> 7) as u8).collect();
                     if length > 1 {
-                        // Long headers: of this version, of one that there is not, and short ones.
+                        // Long headers of this version and of an unknown one, and short headers.
                         let head: &[u8] =
                             [&[0xc3, 0, 0, 0, 1, 8][..], &[0xc3, 0xfa, 0xce, 0, 1, 8], &[0x43]][(n as usize >> 16) % 3];
                         datagram[..head.len()].copy_from_slice(head);
@@ -451,11 +451,11 @@ fn garbage_on_the_port_costs_little(mesh: &Mesh) {
     assert!(grown < 64 * 1024 * 1024, "garbage made the node grow by {grown} bytes");
 }
 
-fn half_a_handshake_holds_a_place_for_a_moment_only(mesh: &Mesh) {
+fn unfinished_handshakes_release_their_slot_quickly(mesh: &Mesh) {
     let node = follower(mesh);
     let way = UdpOnly::to(address(mesh, node));
     let tls = tls(mesh);
-    // Nothing that the node answers arrives, as where addresses are forged.
+    // The node's responses are dropped, as with spoofed source addresses.
     way.deaf.store(true, Ordering::Relaxed);
     let halves: Vec<_> = (0..40)
         .map(|_| {
@@ -471,8 +471,8 @@ fn half_a_handshake_holds_a_place_for_a_moment_only(mesh: &Mesh) {
         half.abort();
     }
     way.deaf.store(false, Ordering::Relaxed);
-    let nobody = Caller::new(&format!("https://{}", way.address), Wire::H3, tls);
-    assert_eq!(nobody.get("/livez").status, 200);
+    let anonymous = Caller::new(&format!("https://{}", way.address), Wire::H3, tls);
+    assert_eq!(anonymous.get("/livez").status, 200);
 }
 
 fn streams_are_bounded(mesh: &Mesh) {
@@ -487,7 +487,7 @@ fn streams_are_bounded(mesh: &Mesh) {
         }
         let more = tokio::time::timeout(Duration::from_millis(300), quic.open_bi()).await;
         assert!(more.is_err(), "more than {STREAMS} streams at once");
-        // Heads that do not come are not waited for: the places are given back, and then the connection is closed.
+        // Streams without headers time out. The node frees their slots, and then closes the connection.
         let closed = soon(quic.closed()).await;
         assert!(
             matches!(closed, quinn::ConnectionError::ApplicationClosed(_)),
@@ -497,13 +497,13 @@ fn streams_are_bounded(mesh: &Mesh) {
     others_are_served(mesh, node);
 }
 
-fn requests_that_never_become_whole_are_counted(mesh: &Mesh) {
+fn too_many_incomplete_requests_close_the_connection(mesh: &Mesh) {
     let node = follower(mesh);
     let before = cut(mesh, node, "faults");
     let closed = runtime().block_on(async {
         let quic = tls(mesh).connect_quic(address(mesh, node)).await.unwrap();
         let spoil = async {
-            // More than anybody needs, each given up before it is whole.
+            // Abandons more incomplete requests than any valid client would.
             loop {
                 let Ok((mut send, _receive)) = quic.open_bi().await else {
                     break;
@@ -567,7 +567,7 @@ fn requests_that_were_cut_off_do_nothing(mesh: &Mesh) {
         let request = Request::post("https://localhost/meshkit/peers")
             .header("authorization", format!("Bearer {token}"))
             .header("content-type", "application/json")
-            // It would be good as it is, but more was to come.
+            // The body is valid JSON, but shorter than its content length.
             .header("content-length", whole.len() + 1);
         let request = request.body(http_body_util::Full::new(Bytes::from(whole))).unwrap();
         soon(client.send(request)).await.map(|answer| answer.status())
@@ -579,18 +579,18 @@ fn requests_that_were_cut_off_do_nothing(mesh: &Mesh) {
     caller(mesh, node, Wire::H3, "read")
         .call("GetPeer", json!({ "id": id }))
         .refused("not_found");
-    // The same request, whole.
+    // The complete request succeeds.
     caller(mesh, node, Wire::H3, "admin")
         .call("RegisterPeer", registration(&id))
         .ok();
 }
 
-fn who_reads_nothing_is_cut_off(mesh: &Mesh) {
+fn client_that_does_not_read_is_disconnected(mesh: &Mesh) {
     let node = follower(mesh);
     let before = cut(mesh, node, "stalled");
     runtime().block_on(async {
         let to = address(mesh, node);
-        // Room for the head of the answer, and hardly more.
+        // The window fits little more than the response's headers.
         let narrow = Transport {
             stream_window_bytes: 2_048,
             ..Transport::default()
@@ -604,7 +604,7 @@ fn who_reads_nothing_is_cut_off(mesh: &Mesh) {
             panic!("{closed}")
         };
         assert_eq!(why.error_code.into_inner(), Code::H3_EXCESSIVE_LOAD.value());
-        // What there is of the answer is not taken for all of it.
+        // The partial response is not mistaken for a complete one.
         assert!(answer.collect().await.is_err());
     });
     wait_until(SOON, "the metric", || cut(mesh, node, "stalled") > before).unwrap();
@@ -612,7 +612,7 @@ fn who_reads_nothing_is_cut_off(mesh: &Mesh) {
     others_are_served(mesh, node);
 }
 
-fn who_asks_nothing_is_sent_away(mesh: &Mesh) {
+fn idle_anonymous_client_is_disconnected(mesh: &Mesh) {
     let node = follower(mesh);
     let before = cut(mesh, node, "idle");
     runtime().block_on(async {
@@ -629,7 +629,7 @@ fn who_asks_nothing_is_sent_away(mesh: &Mesh) {
             "after {:?}",
             start.elapsed()
         );
-        // Who is known may stay.
+        // An authenticated connection stays open.
         let answer = soon(known.send(get(mesh, "read", "/meshkit/peers?limit=1")))
             .await
             .unwrap();
@@ -639,7 +639,7 @@ fn who_asks_nothing_is_sent_away(mesh: &Mesh) {
 }
 
 #[test]
-fn what_is_under_way_is_answered_when_a_node_stops() {
+fn requests_in_flight_complete_when_a_node_stops() {
     let mut mesh = Mesh::start(Options::default()).unwrap();
     let node = leader(&mesh);
     let id = unique("stopping");
@@ -679,7 +679,7 @@ fn what_is_under_way_is_answered_when_a_node_stops() {
     mesh.wait_ended(node, SOON).unwrap();
     let outcomes = runtime().block_on(soon(busy)).unwrap();
     assert!(outcomes.len() > 3, "hardly anything was under way: {outcomes:?}");
-    // The last was not looked at, and may be sent elsewhere; none broke off halfway.
+    // The last request was not processed, and may be sent elsewhere. No request broke off halfway.
     let last = outcomes.last().unwrap().as_ref().unwrap_err();
     let refused = matches!(last, Error::Closing | Error::Connection(_))
         || matches!(last, Error::Stream(code) if *code == Code::H3_REQUEST_REJECTED.value());
@@ -688,7 +688,7 @@ fn what_is_under_way_is_answered_when_a_node_stops() {
 }
 
 #[test]
-fn a_node_does_without_http3_where_it_is_told_to() {
+fn http3_can_be_disabled() {
     let mesh = Mesh::start(Options {
         nodes: 1,
         environment: vec![("MESHKIT_API__HTTP3".to_owned(), "false".to_owned())],

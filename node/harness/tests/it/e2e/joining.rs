@@ -1,4 +1,4 @@
-//! Tokens that are not good, members that may not vote, and those that have to stay (X2).
+//! Invalid join tokens, learners that cannot be promoted, and voters that cannot be removed (X2).
 
 use std::{
     fs,
@@ -17,7 +17,7 @@ use super::{
     world::{SOON, admin, agreed, follower, leader, register, unique},
 };
 
-/// Has a prepared node join, and answers how that ended and what it said.
+/// Runs `join` for a prepared node, and returns its exit code and output.
 fn joins(mesh: &Mesh, node: &Node, token: &Path) -> (Option<i32>, String) {
     let mut running = mesh.start_join(node, token).unwrap();
     let status = running.wait(SOON).unwrap();
@@ -26,7 +26,7 @@ fn joins(mesh: &Mesh, node: &Node, token: &Path) -> (Option<i32>, String) {
     (status.code(), said)
 }
 
-/// Writes a token as a later release may, with more members.
+/// Writes a copy of a token with additional fields, as a later release may.
 fn grown(token: &Path, more: Value) -> PathBuf {
     use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
     let text = fs::read_to_string(token).unwrap();
@@ -38,7 +38,7 @@ fn grown(token: &Path, more: Value) -> PathBuf {
 }
 
 #[test]
-fn a_token_is_good_for_one_node_once_and_in_time() {
+fn join_token_is_valid_once_for_one_node_until_it_expires() {
     let mut mesh = Mesh::start(Options::default()).unwrap();
     let mut place = 0;
     let mut elsewhere = |mesh: &Mesh, id: u64| {
@@ -47,7 +47,7 @@ fn a_token_is_good_for_one_node_once_and_in_time() {
             .unwrap()
     };
 
-    // What is no token, or another node's, is refused before anything is made or anybody is asked.
+    // An invalid token, or another node's, is refused before any file is created or any node is contacted.
     let other = invite(&mesh, 5);
     let garbage = mesh.scratch().join("garbage");
     fs::write(&garbage, "not a token\n").unwrap();
@@ -62,7 +62,7 @@ fn a_token_is_good_for_one_node_once_and_in_time() {
     let (code, said) = joins(&mesh, &node, &unknown);
     assert!(code == Some(2) && said.contains("`learner`"), "{code:?} {said}");
     assert!(!node.data.exists(), "{said}");
-    // A bundle with an authority that the cluster does not know would believe its nodes.
+    // The bundle contains a CA that the cluster does not know. The node would trust that CA's nodes.
     let node = elsewhere(&mesh, 5);
     let bundle = fs::read_to_string(&mesh.info().ca).unwrap() + &fs::read_to_string(foreign_ca(&mesh).0).unwrap();
     let own = node.config.with_file_name("bundle.crt");
@@ -74,7 +74,7 @@ fn a_token_is_good_for_one_node_once_and_in_time() {
     assert!(code == Some(2) && said.contains("fingerprint"), "{code:?} {said}");
     assert!(!node.data.exists(), "{said}");
 
-    // Late: what counts is the mesh's own time.
+    // A token expires by mesh time.
     let late = mesh.scratch().join("late");
     let (out, ttl) = (late.to_str().unwrap(), ["--ttl", "1s"]);
     mesh.mesh(["members", "invite", "7", "--out", out, ttl[0], ttl[1]])
@@ -88,7 +88,7 @@ fn a_token_is_good_for_one_node_once_and_in_time() {
         "{code:?} {said}"
     );
 
-    // A later invitation takes an earlier one's place.
+    // A later invitation replaces an earlier one.
     let (first, second) = (invite(&mesh, 4), invite(&mesh, 4));
     let node = elsewhere(&mesh, 4);
     let (code, said) = joins(&mesh, &node, &first);
@@ -97,7 +97,7 @@ fn a_token_is_good_for_one_node_once_and_in_time() {
         "{code:?} {said}"
     );
 
-    // Used once, it is of no use to anybody else; to the node itself it still is, as after a crash.
+    // A used token is refused for other nodes. The same node may reuse it, as after a crash.
     mesh.new_node(4).unwrap();
     mesh.join(4, &grown(&second, json!({ "region": "eu" }))).unwrap();
     caught_up(&mut mesh, 4);
@@ -127,14 +127,14 @@ fn a_token_is_good_for_one_node_once_and_in_time() {
 }
 
 #[test]
-fn who_may_not_vote_and_who_may_not_go() {
+fn unsafe_promotions_and_removals_are_refused() {
     let mut mesh = Mesh::start(Options::default()).unwrap();
     mesh.new_node(4).unwrap();
     let token = invite(&mesh, 4);
     mesh.join(4, &token).unwrap();
     caught_up(&mut mesh, 4);
 
-    // A learner that lags, by the setting that says how much; and one that does not vote does not lead.
+    // A learner that lags more than `policy.learner_lag` cannot be promoted. A learner cannot lead.
     let patch = json!({ "settings": { "policy.learner_lag": 0 } });
     admin(&mesh).call("PatchConfig", patch).ok();
     mesh.signal(4, Signal::STOP).unwrap();
@@ -151,7 +151,7 @@ fn who_may_not_vote_and_who_may_not_go() {
     promote(&mesh, 4);
     agreed(&mesh);
 
-    // A number that is taken, and one that nobody has.
+    // A node id that is taken, and an unknown one.
     let other = json!({ "id": 4, "api": "127.0.0.1:1", "raft": "127.0.0.1:2" });
     admin(&mesh).call("AddMember", other).refused("member_exists");
     admin(&mesh)
@@ -171,7 +171,7 @@ fn who_may_not_vote_and_who_may_not_go() {
     let next = admin(&mesh).call("InviteMember", json!({})).ok();
     assert_eq!(next.json["node"], 5, "{next:?}");
 
-    // Four that are three: of the two that would stay beside the leader, one is gone.
+    // Three voters remain, and one follower is down. Removing the other follower would lose the quorum.
     admin(&mesh).call("RemoveMember", json!({ "id": follower(&mesh) })).ok();
     let removed = admin(&mesh).call("ListMembers", json!({})).ok().json["removed"][0]
         .as_u64()

@@ -1,4 +1,4 @@
-//! Keys of tokens from a JWKS file, replaced while the node runs (M3), and a rate that one principal has alone.
+//! Token keys from a JWKS file that is replaced while the node runs (M3), and the per-principal rate limit.
 
 use std::{fs, path::Path};
 
@@ -11,7 +11,7 @@ use super::{
     world::{SOON, audit, caller, tls},
 };
 
-/// Makes a key; answers it as a JWK of that id.
+/// Generates a key, and returns it as a JWK with this id.
 fn key(directory: &Path, id: &str) -> Value {
     let out = directory.join(id);
     let programs = Programs::find().unwrap();
@@ -62,7 +62,7 @@ fn by(mesh: &Mesh, token: &str) -> Caller {
 }
 
 #[test]
-fn keys_of_a_jwks_file_come_and_go_while_the_node_runs() {
+fn jwks_keys_are_added_and_removed_while_the_node_runs() {
     let directory = tempfile::tempdir().unwrap();
     let (old, new) = (key(directory.path(), "k-old"), key(directory.path(), "k-new"));
     let file = directory.path().join("jwks.json");
@@ -85,12 +85,12 @@ fn keys_of_a_jwks_file_come_and_go_while_the_node_runs() {
     let until = |what: &str, token: &str, good: bool| {
         wait_for(SOON, what, || (sees(token).is_ok() == good).then_some(())).unwrap();
     };
-    // A provider that begins to use a kind of key that is not known here publishes it beside the others.
+    // A provider may publish a key of an unsupported type next to the others.
     let strange = json!({ "kty": "AKP", "alg": "ML-DSA-65", "use": "sig", "kid": "k-strange", "pub": "AA" });
     write(&file, &[&strange, &old, &new]);
     until("the new key to count", &new_token, true);
     assert!(sees(&old_token).is_ok());
-    // What makes no sense changes nothing.
+    // An invalid file changes nothing.
     fs::write(&file, "{\"keys\": [{\"kty\": \"EC\"").unwrap();
     std::thread::sleep(std::time::Duration::from_millis(500));
     assert!(sees(&old_token).is_ok() && sees(&new_token).is_ok());
@@ -108,7 +108,7 @@ fn keys_of_a_jwks_file_come_and_go_while_the_node_runs() {
 }
 
 #[test]
-fn a_principal_over_its_rate_is_told_and_the_trail_knows() {
+fn principal_over_its_rate_limit_is_refused_and_audited() {
     let rate = |name: &str, value: &str| (format!("MESHKIT_LIMITS__{name}"), value.to_owned());
     let mesh = Mesh::start(Options {
         nodes: 1,
@@ -126,7 +126,7 @@ fn a_principal_over_its_rate_is_told_and_the_trail_knows() {
         (1..=500).contains(&refused.json["retryAfterMs"].as_u64().unwrap()),
         "{refused:?}"
     );
-    // Others are served meanwhile, and find it in the trail. They have a rate, too.
+    // Other principals are still served, and find the refusal in the trail. The rate limit applies to them too.
     let noted = wait_for(SOON, "the refusal in the trail", || {
         std::thread::sleep(std::time::Duration::from_millis(1_000));
         let trail = audit(&mesh);

@@ -1,4 +1,5 @@
-//! `kill -9` under writes (X1, X4): each node in turn, all at once. What was acknowledged is there, once.
+//! `kill -9` under write load (X1, X4), of each node in turn and of all at once. Every acknowledged write must exist
+//! exactly once.
 
 use std::{
     collections::BTreeMap,
@@ -21,13 +22,13 @@ use proto::v1::{GetPeerRequest, PatchPeerRequest, Peer, RegisterPeerRequest};
 use super::world::{SOON, agreed, audit, client, leader, verify_audit, wait};
 
 const WRITERS: usize = 4;
-/// Labels that a writer puts on one peer before it goes on to the next; a peer may have 64.
+/// Labels that a writer sets on one peer before it moves to the next. A peer may have 64.
 const LABELS: u64 = 50;
-/// The longest that the mesh may acknowledge nothing after its leader was killed.
+/// Maximum time without an acknowledged write after the leader is killed.
 const FAILOVER_MAX: Duration = Duration::from_secs(5);
 
-/// Sends a change until it is answered, always under the one key that it carries. Where all nodes are dead the SDK says
-/// so at once, and it is up to the caller to go on.
+/// Retries a change under its idempotency key until it gets a response. If all nodes are down, the SDK fails at once
+/// and the caller must retry.
 fn persist<M: Method<Response = Peer>>(sdk: &Client, change: &M::Request) -> Peer {
     let deadline = Instant::now() + Client::MUTATION_TIMEOUT_MAX;
     loop {
@@ -46,7 +47,7 @@ fn persist<M: Method<Response = Peer>>(sdk: &Client, change: &M::Request) -> Pee
 
 type Labels = BTreeMap<String, String>;
 
-/// What the writers know.
+/// The writers' record of acknowledged changes.
 #[derive(Default)]
 struct Ledger {
     acknowledged: AtomicU64,
@@ -56,8 +57,8 @@ struct Ledger {
 }
 
 impl Ledger {
-    /// One writer: a label per change, each change acknowledged before the next. A change without an answer is sent
-    /// again under its key until there is one.
+    /// Sets one label per change, and waits for each acknowledgement. Retries a change under its key until it gets a
+    /// response.
     fn write(&self, sdk: &Client, writer: usize) {
         for round in 0.. {
             let id = format!("writer-{writer}-{round}");
@@ -95,7 +96,7 @@ impl Ledger {
         self.acknowledged.load(Ordering::Relaxed)
     }
 
-    /// Waits until so many more changes were acknowledged; answers when the first was, counted from now.
+    /// Waits for `changes` more acknowledgements. Returns the time until the first.
     fn more(&self, changes: u64, what: &str) -> Duration {
         let (start, before) = (Instant::now(), self.count());
         let mut first = None;
@@ -110,7 +111,7 @@ impl Ledger {
         first.unwrap()
     }
 
-    /// Everything that was acknowledged is there, exactly once, at every node.
+    /// Asserts that every node has each acknowledged change exactly once.
     fn check(&self, mesh: &Mesh) {
         let sdk = client(mesh, "read");
         for (id, (labels, version)) in &*self.peers.lock().unwrap() {
@@ -122,7 +123,7 @@ impl Ledger {
                     "{id}: an acknowledged change is lost"
                 );
             }
-            // The last change of a writer that was stopped may have been applied unheard; here none was.
+            // Writers stop only after an acknowledgement, so no unacknowledged change can have been applied.
             assert_eq!(peer.version, *version, "{id}: a change was applied twice");
             assert_eq!(peer.labels.len(), labels.len(), "{id}");
         }
@@ -136,7 +137,7 @@ impl Ledger {
     }
 }
 
-/// How often the leader is killed; `MESHKIT_TEST_LEADER_KILLS` says otherwise.
+/// Returns the number of leader kills. `MESHKIT_TEST_LEADER_KILLS` overrides it.
 fn leader_kills() -> usize {
     std::env::var("MESHKIT_TEST_LEADER_KILLS")
         .ok()
@@ -174,7 +175,7 @@ fn kill(mesh: &mut Mesh, ledger: &Ledger, node: u64, led: bool) {
     ledger.more(10, &format!("writes with node {node} again"));
 }
 
-/// Four writers go on through all of it; then everything is counted.
+/// Four writers run during all kills. Then the test counts every change.
 #[test]
 fn nothing_acknowledged_is_lost_by_kills() {
     let mut mesh = Mesh::start(Options::default()).unwrap();
@@ -199,8 +200,8 @@ fn nothing_acknowledged_is_lost_by_kills() {
     mesh.stop().unwrap();
 }
 
-/// X4: a mesh that says it is ready may lose any one node in the same moment, the one that formed it too: each node has
-/// a vote to give by then.
+/// X4: once a new mesh reports that it is ready, every node can vote. It can lose any one node at once, including the
+/// first.
 #[test]
 fn a_new_mesh_that_is_ready_outlives_any_one_node() {
     for node in 1..=3 {

@@ -1,5 +1,5 @@
-//! Voters that each reach only some of the others: a connected majority always gets a leader, and a leader that reaches too few
-//! steps down and says so.
+//! Partial connectivity between voters. A connected majority always elects a leader. A leader without a quorum steps
+//! down and reports it.
 
 use std::fs;
 
@@ -10,7 +10,7 @@ use super::{
     world::{SOON, caller, client, leader, register, status_of, unique},
 };
 
-/// Waits until one of these nodes leads by its own account.
+/// Waits until one of these nodes reports that it is the leader.
 fn led_by_one_of(mesh: &Mesh, nodes: &[u64]) -> u64 {
     let sdk = client(mesh, "read");
     let leads = |node: u64| {
@@ -43,7 +43,7 @@ fn connected_majority_elects_a_leader_while_the_old_one_reaches_only_one_of_it()
     led_by_one_of(&mesh, &[near, far, farther]);
     register(&mesh, &unique("meanwhile"));
 
-    // The old leader has given up. Left alone, it says so wherever an operator looks.
+    // The old leader has stepped down. Once isolated, it reports that in its status, its readiness and its log.
     mesh.network().unwrap().part_two(old, near).unwrap();
     let sdk = client(&mesh, "read");
     wait_until(SOON, "the old leader to be on its own", || {

@@ -1,5 +1,5 @@
-//! An operator's run with shards (S1, S5, S6, S8): create, list, drain and cancel, simulate, drain a zone, all of it watched
-//! and with the leader killed on the way; it ends in the map that was simulated.
+//! An operator's session with shards (S1, S5, S6, S8): create, list, drain and cancel, simulate, and drain a zone.
+//! Clients watch, and the leader is killed meanwhile. The final map must equal the simulated one.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -20,10 +20,10 @@ use super::{
 const ZONES: usize = 3;
 const PEERS_OF_A_ZONE: usize = 4;
 const SHARDS: u32 = 600;
-/// How long a drain stays at a step: a leader can be killed in between.
+/// Duration of a drain step: long enough to kill a leader.
 const SETTLE: Duration = Duration::from_millis(400);
 
-/// Shard by number: who owns it, and its epoch.
+/// Owner and epoch of each shard.
 type Map = BTreeMap<u32, (String, u64)>;
 
 struct Run<'a> {
@@ -63,7 +63,7 @@ impl Run<'_> {
         made
     }
 
-    /// All shards, page by page, of one revision.
+    /// Lists all shards page by page, at one revision.
     fn lists(&self) -> (u64, Vec<Shard>) {
         let (mut shards, mut cursor, mut revision) = (Vec::new(), String::new(), None);
         loop {
@@ -106,7 +106,7 @@ impl Run<'_> {
         wait(self.sdk.drain_peers(request)).unwrap().message
     }
 
-    /// Drains a zone, a peer at a time, and changes its mind when the first is done: the leader dies meanwhile.
+    /// Drains a zone one peer at a time, and cancels after the first. The leader dies meanwhile.
     fn drains_and_cancels(&mut self) {
         let (_, before) = self.map();
         let begun = self.drains(&zone(1), 1);
@@ -141,14 +141,14 @@ impl Run<'_> {
         let (_, after) = self.map();
         let moved = after.iter().filter(|(shard, at)| before[shard] != **at).count();
         assert!(moved > 0 && moved < SHARDS as usize / ZONES, "{moved} shards moved");
-        // Their peers are as they were, and nobody else was touched.
+        // A shard's epoch changed only if its owner did.
         for (shard, (owner, epoch)) in &after {
             let (owner_before, epoch_before) = &before[shard];
             assert_eq!(owner == owner_before, epoch == epoch_before, "shard {shard}");
         }
     }
 
-    /// Loses a zone on paper, then in truth.
+    /// Simulates the loss of a zone, then drains it and compares the results.
     fn ends_in_what_was_simulated(&mut self) {
         let (from, mut expected) = self.map();
         let request = SimulateShardsRequest {
@@ -196,7 +196,7 @@ impl Run<'_> {
         }
     }
 
-    /// What differs between two revisions is what was moved between them.
+    /// The diff between two revisions lists the shards that moved between them.
     fn difference(&self, from_revision: u64, to_revision: u64, moved: &usize) -> Vec<ShardLoad> {
         let request = DiffShardsRequest {
             namespace: self.namespace.clone(),
@@ -246,7 +246,7 @@ fn an_operators_run_ends_in_the_map_that_was_simulated() {
     for shard in &shards {
         *owned.entry(&shard.owner).or_default() += 1;
     }
-    // 1.10 times the mean at the most.
+    // At most 1.10 times the mean.
     let most = SHARDS * 110 / 100 / u32::try_from(ZONES * PEERS_OF_A_ZONE).unwrap();
     assert!(
         owned.len() == ZONES * PEERS_OF_A_ZONE && owned.values().all(|owned| *owned <= most),

@@ -1,4 +1,4 @@
-//! Who may take part (X1, X6): the Raft port, handing leadership over, and taking a node out for good.
+//! Membership (X1, X6): access to the Raft port, leadership transfer, and permanent removal of a node.
 
 use std::time::Duration;
 
@@ -14,7 +14,8 @@ use super::{
     world::{SOON, admin, agreed, audit, caller, client, dev_file, follower, leader, register, status_of, unique},
 };
 
-/// The first frames of the node-to-node protocol, as `raft/` has them: the order is the encoding.
+/// The first messages of the node-to-node protocol, copied from `raft/`. The order of the variants determines the
+/// encoding.
 #[derive(Debug, Serialize, Deserialize)]
 enum Message {
     Hello {
@@ -37,9 +38,9 @@ enum Message {
 #[derive(Debug, Serialize, Deserialize)]
 enum Lane {
     Append,
-    #[allow(dead_code, reason = "keeps the number of the others")]
+    #[allow(dead_code, reason = "keeps the other variants' indexes")]
     Control,
-    #[allow(dead_code, reason = "keeps the number of the others")]
+    #[allow(dead_code, reason = "keeps the other variants' indexes")]
     Snapshot,
 }
 
@@ -56,19 +57,19 @@ enum Code {
     TooMany,
 }
 
-/// What came of a connection to the Raft port.
+/// The result of a connection to the Raft port.
 #[derive(Debug)]
-enum Came {
-    /// It was let in.
-    In,
-    /// It was told why not.
-    Told(Code, String),
-    /// It was shut out before anything was said.
-    Out(String),
+enum HelloResult {
+    /// The node accepted it.
+    Accepted,
+    /// The node refused it with a reason.
+    Refused(Code, String),
+    /// The connection failed before any message.
+    Closed(String),
 }
 
-/// Says hello on a node's Raft port.
-fn knock(mesh: &Mesh, at: u64, identity: Option<&(Vec<u8>, Vec<u8>)>, from: u64, to: u64) -> Came {
+/// Sends a hello to a node's Raft port.
+fn send_hello(mesh: &Mesh, at: u64, identity: Option<&(Vec<u8>, Vec<u8>)>, from: u64, to: u64) -> HelloResult {
     let hello = Message::Hello {
         protocol: 1,
         mesh: mesh.info().mesh.clone(),
@@ -103,20 +104,20 @@ fn knock(mesh: &Mesh, at: u64, identity: Option<&(Vec<u8>, Vec<u8>)>, from: u64,
         .unwrap_or_else(|_| panic!("node {at} neither answered nor closed the connection"))
     });
     match answer.map(|body| codec::decode::<Message>(Format::Wire, message_of(&body)).unwrap()) {
-        Ok(Message::Welcome { .. }) => Came::In,
-        Ok(Message::Refused { code, detail }) => Came::Told(code, detail),
+        Ok(Message::Welcome { .. }) => HelloResult::Accepted,
+        Ok(Message::Refused { code, detail }) => HelloResult::Refused(code, detail),
         Ok(other) => panic!("an answer to a hello: {other:?}"),
-        Err(why) => Came::Out(why),
+        Err(why) => HelloResult::Closed(why),
     }
 }
 
-/// The message of a frame; parts may follow it.
+/// Returns the message of a frame, without the parts that follow it.
 fn message_of(body: &[u8]) -> &[u8] {
     let length = u32::from_be_bytes(body[8..12].try_into().unwrap());
     &body[12..12 + usize::try_from(length).unwrap()]
 }
 
-/// The certificate and key that `dev` made for a node.
+/// Returns the certificate and key that `dev` made for a node.
 fn own(mesh: &Mesh, node: u64) -> (Vec<u8>, Vec<u8>) {
     let directory = mesh.node(node).unwrap().config.parent().unwrap().to_owned();
     (
@@ -170,14 +171,14 @@ fn strangers_are_shut_out(mesh: &Mesh) {
     };
     let id = mesh.info().mesh.as_str();
 
-    let told = |came: Came, expected: Code| match came {
-        Came::Told(code, detail) if code == expected => assert!(!detail.is_empty()),
+    let told = |came: HelloResult, expected: Code| match came {
+        HelloResult::Refused(code, detail) if code == expected => assert!(!detail.is_empty()),
         other => panic!("{expected:?}: {other:?}"),
     };
-    // TLS itself shuts out who shows nothing, or what another authority has signed.
+    // TLS refuses a client without a certificate, or with one from another CA.
     for identity in [None, Some(node(&foreign, id, &cluster, "2"))] {
-        match knock(mesh, target, identity.as_ref(), 2, target) {
-            Came::Out(why) => assert!(
+        match send_hello(mesh, target, identity.as_ref(), 2, target) {
+            HelloResult::Closed(why) => assert!(
                 why.contains("alert") || why.contains("closed") || why.contains("eof"),
                 "{why}"
             ),
@@ -193,29 +194,34 @@ fn strangers_are_shut_out(mesh: &Mesh) {
             "client", "--ca", &ca.0, "--ca-key", &ca.1, "--mesh", id, "--name", "ops",
         ],
     );
-    told(knock(mesh, target, Some(&client), 2, target), Code::NotANode);
+    told(send_hello(mesh, target, Some(&client), 2, target), Code::NotANode);
     told(
-        knock(mesh, target, Some(&node(&ca, id, "elsewhere", "2")), 2, target),
+        send_hello(mesh, target, Some(&node(&ca, id, "elsewhere", "2")), 2, target),
         Code::ForeignCluster,
     );
     told(
-        knock(mesh, target, Some(&node(&ca, "elsewhere", &cluster, "2")), 2, target),
+        send_hello(mesh, target, Some(&node(&ca, "elsewhere", &cluster, "2")), 2, target),
         Code::ForeignMesh,
     );
 
-    // Ours, but not the one that it says it is, and not for the one that it speaks to.
+    // The certificate is valid, but the hello names the wrong sender or receiver.
     let ninth = node(&ca, id, &cluster, "9");
-    match knock(mesh, target, Some(&ninth), 2, target) {
-        Came::Told(Code::WrongNode, detail) => assert!(detail.contains('9') && detail.contains('2'), "{detail}"),
+    match send_hello(mesh, target, Some(&ninth), 2, target) {
+        HelloResult::Refused(Code::WrongNode, detail) => {
+            assert!(detail.contains('9') && detail.contains('2'), "{detail}")
+        }
         other => panic!("another node's id: {other:?}"),
     }
-    told(knock(mesh, target, Some(&own(mesh, 2)), 2, 77), Code::WrongTarget);
-    // The real one is let in, so the ways above are tested for the right reason.
-    assert!(matches!(knock(mesh, target, Some(&own(mesh, 2)), 2, target), Came::In));
+    told(send_hello(mesh, target, Some(&own(mesh, 2)), 2, 77), Code::WrongTarget);
+    // The real certificate is accepted, so the cases above fail for the intended reason.
+    assert!(matches!(
+        send_hello(mesh, target, Some(&own(mesh, 2)), 2, target),
+        HelloResult::Accepted
+    ));
     assert_eq!(agreed(mesh), before, "nothing changed");
 }
 
-/// M1: by REST at a follower, which carries it, and by gRPC; refused where nobody could take over.
+/// M1: transfers leadership over REST through a follower, and over gRPC. An unknown target is refused.
 fn leadership_is_handed_over(mesh: &Mesh) {
     for wire in [Wire::H1, Wire::Grpc] {
         let to = follower(mesh);
@@ -233,7 +239,7 @@ fn leadership_is_handed_over(mesh: &Mesh) {
     at.call("TransferLeadership", json!({ "to": leader(mesh) })).ok();
 }
 
-/// A removed node ends, does not come back under its id, and is heard by nobody.
+/// A removed node exits and cannot return under its id. The other nodes refuse its connections.
 fn a_removed_node_stays_out(mesh: &mut Mesh) {
     if leader(mesh) == 3 {
         admin(mesh).call("TransferLeadership", json!({ "to": 1 })).ok();
@@ -251,7 +257,7 @@ fn a_removed_node_stays_out(mesh: &mut Mesh) {
     assert_eq!(removed.json["removed"], json!([3]), "{removed:?}");
     assert_eq!(removed.json["items"].as_array().unwrap().len(), 2, "{removed:?}");
 
-    // It ends by itself, says so, and does so again.
+    // It exits with code 6, and does so again after a restart.
     mesh.wait_ended(3, SOON).unwrap();
     let told = wait_until(SOON, "dev to report it", || {
         mesh.logs().contains("ended with exit code 6")
@@ -261,13 +267,13 @@ fn a_removed_node_stays_out(mesh: &mut Mesh) {
     let status = mesh.wait_ended(3, SOON).unwrap().unwrap();
     assert_eq!(status.code(), Some(6), "{}", mesh.logs());
     for node in [1, 2] {
-        match knock(mesh, node, Some(&own(mesh, 3)), 3, node) {
-            Came::Told(Code::Removed, detail) => assert!(detail.contains('3'), "{detail}"),
+        match send_hello(mesh, node, Some(&own(mesh, 3)), 3, node) {
+            HelloResult::Refused(Code::Removed, detail) => assert!(detail.contains('3'), "{detail}"),
             other => panic!("a removed node at node {node}: {other:?}"),
         }
     }
 
-    // The others go on, know it, and hold together with what they are.
+    // The other nodes keep serving, list the removal, and stay consistent.
     let id = unique("after-removal");
     register(mesh, &id);
     for node in [1, 2] {

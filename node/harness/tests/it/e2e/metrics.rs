@@ -1,4 +1,4 @@
-//! Metrics (M7, S9): what a node shows is what `docs/metrics.md` says, in both directions, and in good form.
+//! Metrics (M7, S9): a node exports exactly the metrics in `docs/metrics.md`, in a valid format.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,10 +15,10 @@ use super::{
     world::{SOON, caller, leader, register, unique},
 };
 
-/// What the page says: kind, labels, and whether the metric is shown from the start.
-type Said = BTreeMap<String, (String, BTreeSet<String>, bool)>;
+/// Each documented metric's type and labels, and true if it is exported from the start.
+type Documented = BTreeMap<String, (String, BTreeSet<String>, bool)>;
 
-fn documented() -> Said {
+fn documented() -> Documented {
     let text = fs::read_to_string(root().join("docs/metrics.md")).unwrap();
     let rows = text.lines().filter_map(|line| line.strip_prefix("| `meshkit_"));
     rows.map(|row| {
@@ -37,7 +37,7 @@ fn documented() -> Said {
     .collect()
 }
 
-/// A scrape of the leader, once it has looked at its members.
+/// Scrapes the leader, once it has checked its members.
 fn scrape(mesh: &Mesh) -> String {
     let seen = wait_for(SOON, "the leader's view of the clocks", || {
         let text = caller(mesh, leader(mesh), Wire::H2, "observe")
@@ -50,11 +50,11 @@ fn scrape(mesh: &Mesh) -> String {
 }
 
 #[test]
-fn what_is_shown_is_what_is_documented() {
+fn exported_metrics_match_the_documentation() {
     let mesh = Mesh::start(Options::default()).unwrap();
     register(&mesh, &unique("counted"));
     caller(&mesh, leader(&mesh), Wire::H1, "read")
-        .get("/meshkit/peers/nobody")
+        .get("/meshkit/peers/absent")
         .refused("not_found");
     let text = scrape(&mesh);
     let said = documented();
@@ -88,20 +88,20 @@ fn what_is_shown_is_what_is_documented() {
         {
             assert!(
                 label == "le" || known.contains(label),
-                "{sample} has a label that nobody told of: {label}"
+                "{sample} has an undocumented label: {label}"
             );
         }
     }
     for (name, (.., always)) in &said {
         assert!(!always || shown.contains(name), "{name} is documented and not shown");
     }
-    in_good_form(&text);
+    check_with_promtool(&text);
     mesh.stop().unwrap();
 }
 
-/// What is shown only when there was one is in the source nevertheless.
+/// Every documented metric occurs in the source, including those that are exported only after an event.
 #[test]
-fn what_is_documented_is_counted_somewhere() {
+fn documented_metrics_exist_in_the_source() {
     let mut source = String::new();
     for folder in ["api/server/src", "node/src", "controllers/src"] {
         read_all(&root().join(folder), &mut source);
@@ -124,8 +124,8 @@ fn read_all(folder: &std::path::Path, into: &mut String) {
     }
 }
 
-/// What Prometheus' own tool says of it. `./check` lists it as left out where the tool is not installed.
-fn in_good_form(text: &str) {
+/// Runs `promtool check metrics`. `./check` lists this as left out if the tool is not installed.
+fn check_with_promtool(text: &str) {
     let tool = Command::new("promtool")
         .args(["check", "metrics"])
         .stdin(Stdio::piped())

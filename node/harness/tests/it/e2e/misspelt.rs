@@ -1,5 +1,5 @@
-//! Control words that are nearly right: refused with the one that was meant, and nothing is done. Dropped, they would turn
-//! a dry run into a drain, a guarded change into an unguarded one, and one mesh into another.
+//! Misspelt headers and variables are refused with the correct spelling, and change nothing. Ignoring them could turn a
+//! dry run into a drain, drop a precondition, or select another mesh.
 
 use std::ffi::OsStr;
 
@@ -15,7 +15,7 @@ use super::{
 on_one_mesh! {
     || Options { nodes: 1, ..Options::default() };
     misspelt_headers_are_refused_and_nothing_is_done,
-    headers_of_others_pass,
+    unrelated_headers_are_accepted,
     misspelt_variables_of_mesh_are_refused,
     misspelt_settings_of_a_node_are_refused,
 }
@@ -50,7 +50,7 @@ fn misspelt_headers_are_refused_and_nothing_is_done(mesh: &Mesh) {
     assert_eq!(peer.str("status"), "ACTIVE");
 }
 
-fn headers_of_others_pass(mesh: &Mesh) {
+fn unrelated_headers_are_accepted(mesh: &Mesh) {
     for wire in Wire::ALL {
         let at = caller(mesh, 1, wire, "admin")
             .with("x-request-id", "7")

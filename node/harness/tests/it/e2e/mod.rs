@@ -1,7 +1,7 @@
-//! The programs as users have them: `meshkit-node` and `mesh` as they were built, over real sockets, with real kills.
+//! End-to-end tests: the built `meshkit-node` and `mesh`, over real sockets, with real kills.
 //!
-//! Each module says which promise it holds the product to; numbers such as M2 are those of the requirements. Modules
-//! whose tests do not disturb each other share one mesh ([`shared`]); tests that kill nodes have their own.
+//! Each module names the requirements that it tests, such as M2. Tests that do not disturb each other share one mesh
+//! per module ([`shared`]). Tests that kill nodes start their own.
 
 mod approvals;
 mod backup;

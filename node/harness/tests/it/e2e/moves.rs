@@ -1,5 +1,5 @@
-//! Peers that act (S1, S11): they heartbeat, serve under leases and hand shards over, while peers leave, die and fall silent
-//! together, and while leaders are killed. Never do two serve one shard.
+//! Live peers (S1, S11) send heartbeats, serve under leases and hand shards over. Meanwhile peers leave, die and fall
+//! silent together, and leaders are killed. Two peers must never serve one shard.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,10 +31,10 @@ use super::{
     },
 };
 
-/// Longer than any lease that was ever given, silence and drift included.
+/// Longer than any granted lease plus the silence timeout and drift.
 const DEATH: Duration = Duration::from_secs(60);
 
-/// A peer's own token, as `certs token --peer` writes it.
+/// Issues a peer's token with `certs token --peer`.
 pub fn peer_token(mesh: &Mesh, peer: &str) -> String {
     let out = mesh.scratch().join(format!("{peer}.jwt"));
     let key = dev_file(mesh, "jwt.key");
@@ -48,7 +48,7 @@ pub fn peer_token(mesh: &Mesh, peer: &str) -> String {
     std::fs::read_to_string(out).unwrap()
 }
 
-/// The SDK as a peer.
+/// Returns an SDK client with a peer's token.
 pub fn as_peer(mesh: &Mesh, peer: &str) -> Client {
     client(mesh, "read").with_token(&peer_token(mesh, peer).into()).unwrap()
 }
@@ -57,7 +57,7 @@ fn code<T: std::fmt::Debug>(answer: Result<T, api_client::Error>) -> String {
     answer.unwrap_err().code().to_owned()
 }
 
-/// Makes a namespace and answers when all of its shards are there.
+/// Creates a namespace, waits until all its shards exist, and returns its id.
 pub fn create(mesh: &Mesh, shards: u32) -> String {
     let id = unique("acts");
     let sdk = client(mesh, "admin");
@@ -100,7 +100,7 @@ fn shard(mesh: &Mesh, namespace: &str, number: u32) -> Shard {
     wait(client(mesh, "read").get_shard(request)).unwrap().message
 }
 
-/// Waits until a shard is so, and answers it.
+/// Waits until a shard meets a condition, and returns it.
 fn until(mesh: &Mesh, namespace: &str, number: u32, what: &str, is_so: impl Fn(&Shard) -> bool) -> Shard {
     let found = wait_for(SOON, what, || {
         let found = shard(mesh, namespace, number);
@@ -143,17 +143,17 @@ fn acknowledgement(shard: &Shard) -> AcknowledgeMoveRequest {
     }
 }
 
-/// Who serves which shard until when, as far as the peers themselves know. Found twice, a shard is the end of the test.
+/// Records which peers believe that they serve each shard, and until when. An overlap fails the test.
 #[derive(Default)]
 struct Served {
     until: Mutex<BTreeMap<u32, BTreeMap<String, Instant>>>,
     overlaps: Mutex<Vec<String>>,
-    /// How often a shard was begun to be served.
+    /// Number of times that a peer started to serve a shard.
     begun: Mutex<u64>,
 }
 
 impl Served {
-    /// From now on a peer serves just these, until its lease ends.
+    /// Records that a peer serves exactly these shards until its lease ends.
     fn serves(&self, peer: &str, shards: &BTreeSet<u32>, until: Instant) {
         let now = Instant::now();
         let mut all = self.until.lock().unwrap_or_else(PoisonError::into_inner);
@@ -185,8 +185,8 @@ impl Served {
     }
 }
 
-/// A peer that acts, on a thread of its own.
-struct Acting {
+/// A simulated peer on its own thread.
+struct SimulatedPeer {
     id: String,
     speaks: Arc<AtomicBool>,
     acknowledges: Arc<AtomicBool>,
@@ -194,7 +194,7 @@ struct Acting {
     thread: Option<JoinHandle<()>>,
 }
 
-impl Acting {
+impl SimulatedPeer {
     fn start(mesh: &Mesh, id: &str, namespace: &str, served: &Arc<Served>) -> Self {
         let flag = |value| Arc::new(AtomicBool::new(value));
         let acting = Self {
@@ -204,7 +204,7 @@ impl Acting {
             stop: flag(false),
             thread: None,
         };
-        let mut life = Life {
+        let mut life = PeerState {
             sdk: as_peer(mesh, id),
             id: id.to_owned(),
             namespace: namespace.to_owned(),
@@ -243,19 +243,19 @@ impl Acting {
     }
 }
 
-/// What a peer knows.
-struct Life {
+/// The state of a simulated peer.
+struct PeerState {
     sdk: Client,
     id: String,
     namespace: String,
     served: Arc<Served>,
     lease_end: Instant,
-    /// Its view has to be at this revision to serve anything.
+    /// The peer serves nothing until its view reaches this revision.
     needs_revision: u64,
     next_beat: Instant,
 }
 
-impl Life {
+impl PeerState {
     fn beats(&mut self) {
         let sent = Instant::now();
         if sent < self.next_beat {
@@ -268,7 +268,7 @@ impl Life {
             telemetry: BTreeMap::from([("queue".to_owned(), 3)]),
             ..HeartbeatRequest::default()
         };
-        // While there is no leader, nobody answers: then the lease runs out.
+        // Without a leader, heartbeats fail and the lease expires.
         let Ok(answer) = wait(self.sdk.heartbeat(request)) else {
             return;
         };
@@ -284,7 +284,7 @@ impl Life {
             return;
         }
         if self.lease_end <= Instant::now() {
-            // Whatever was known before may have been given to others since.
+            // Shards in the older view may have moved to other peers since.
             self.needs_revision = view_revision;
         }
         self.lease_end = self.lease_end.max(sent + lease);
@@ -318,17 +318,17 @@ impl Life {
                 Step::Unspecified => continue,
             };
             if *waits_for == self.id {
-                // Refused where it was ended meanwhile.
+                // The acknowledgement is refused if the move has ended meanwhile.
                 wait(self.sdk.acknowledge_move(acknowledgement(shard))).ok();
             }
         }
     }
 }
 
-/// A fleet, and what it serves.
+/// The simulated peers and the record of what they serve.
 struct Fleet {
     namespace: String,
-    peers: Vec<Acting>,
+    peers: Vec<SimulatedPeer>,
     served: Arc<Served>,
 }
 
@@ -338,7 +338,7 @@ impl Fleet {
         let served = Arc::new(Served::default());
         let peers = ids
             .iter()
-            .map(|id| Acting::start(mesh, id, &namespace, &served))
+            .map(|id| SimulatedPeer::start(mesh, id, &namespace, &served))
             .collect();
         for id in ids {
             wait_health(mesh, id, Health::Alive, SOON);
@@ -350,17 +350,17 @@ impl Fleet {
         }
     }
 
-    fn peer(&self, id: &str) -> &Acting {
+    fn peer(&self, id: &str) -> &SimulatedPeer {
         self.peers.iter().find(|peer| peer.id == id).unwrap()
     }
 
-    /// A peer that does not own the shard.
-    fn another(&self, than: &str) -> &Acting {
+    /// Returns a peer other than `than`.
+    fn another(&self, than: &str) -> &SimulatedPeer {
         self.peers.iter().find(|peer| peer.id != than).unwrap()
     }
 
     fn stop(self) -> Arc<Served> {
-        self.peers.into_iter().for_each(Acting::stop);
+        self.peers.into_iter().for_each(SimulatedPeer::stop);
         self.served
     }
 }
@@ -384,8 +384,8 @@ fn move_to(mesh: &Mesh, shard: &Shard, to: &str) {
     wait(client(mesh, "operate").move_shard(request)).unwrap();
 }
 
-/// Peers that never speak are given shards at once, and taken them at once; their namespace goes as it came.
-fn the_silent_are_placed(mesh: &Mesh, peers: &[String]) {
+/// Peers that never send heartbeats gain and lose shards at once. Their namespace is deleted without waiting.
+fn peers_without_heartbeats_get_shards(mesh: &Mesh, peers: &[String]) {
     let namespace = create(mesh, 30);
     for peer in peers {
         let owned = owned_by(mesh, &namespace, peer);
@@ -407,7 +407,7 @@ fn the_silent_are_placed(mesh: &Mesh, peers: &[String]) {
     .unwrap();
 }
 
-/// A heartbeat is a registered peer's own, and the leader's to answer.
+/// Only a registered peer may send its own heartbeat, and only the leader handles it.
 fn a_heartbeat_is_the_peers_own(mesh: &Mesh, peers: &[String]) {
     let beat = |id: &str| HeartbeatRequest {
         id: id.to_owned(),
@@ -419,8 +419,8 @@ fn a_heartbeat_is_the_peers_own(mesh: &Mesh, peers: &[String]) {
         code(wait(client(mesh, "admin").heartbeat(beat(&peers[0])))),
         "scope_missing"
     );
-    let stranger = as_peer(mesh, "nobody-knows-it");
-    assert_eq!(code(wait(stranger.heartbeat(beat("nobody-knows-it")))), "not_found");
+    let stranger = as_peer(mesh, "unregistered");
+    assert_eq!(code(wait(stranger.heartbeat(beat("unregistered")))), "not_found");
     let loud = HeartbeatRequest {
         telemetry: (0..33).map(|figure| (format!("f{figure}"), 1)).collect(),
         ..beat(&peers[0])
@@ -430,13 +430,13 @@ fn a_heartbeat_is_the_peers_own(mesh: &Mesh, peers: &[String]) {
         let at = &mesh.node(follower(mesh)).unwrap().api;
         let at = Caller::new(at, wire, tls(mesh)).bearer(&peer_token(mesh, &peers[0]));
         at.call("Heartbeat", json!({ "id": peers[0] })).refused("not_leader");
-        // Whoever asks who is there is answered by any node.
+        // Any node serves the presence list.
         at.call("ListPresence", json!({})).ok();
     }
     assert_eq!(health(mesh, &peers[0]), Health::Unknown);
 }
 
-/// A move goes from step to step as those say whom it waits for, and nobody else.
+/// Only the peer that a move waits for can advance it to the next step.
 fn a_move_waits_for_the_right_peer(mesh: &Mesh, fleet: &Fleet) {
     let before = shard(mesh, &fleet.namespace, 0);
     let (source, target) = (fleet.peer(&before.owner), fleet.another(&before.owner));
@@ -446,7 +446,7 @@ fn a_move_waits_for_the_right_peer(mesh: &Mesh, fleet: &Fleet) {
     move_to(mesh, &before, &target.id);
     let preparing = until(mesh, &fleet.namespace, 0, "preparing", is_at(Step::Preparing));
     assert_eq!(preparing.token, before.token);
-    let says = |peer: &Acting, request| wait(as_peer(mesh, &peer.id).acknowledge_move(request));
+    let says = |peer: &SimulatedPeer, request| wait(as_peer(mesh, &peer.id).acknowledge_move(request));
     assert_eq!(code(says(source, acknowledgement(&preparing))), "not_waited_for");
     let mut stale = acknowledgement(&preparing);
     stale.token.as_mut().unwrap().shard_epoch += 1;
@@ -466,7 +466,7 @@ fn a_move_waits_for_the_right_peer(mesh: &Mesh, fleet: &Fleet) {
     assert_eq!(epoch(&moved), epoch(&before) + 1);
 }
 
-/// A drain moves what its peer owns, and says how far it is.
+/// A drain moves all shards of its peer, and reports its progress.
 fn a_drain_moves_shards(mesh: &Mesh, fleet: &Fleet, peer: &str) {
     let owned = owned_by(mesh, &fleet.namespace, peer);
     assert!(owned > 0);
@@ -486,7 +486,7 @@ fn a_drain_moves_shards(mesh: &Mesh, fleet: &Fleet, peer: &str) {
     wait(client(mesh, "admin").undrain_peer(request)).unwrap();
 }
 
-/// A peer that falls silent is suspected, then dead; its shards go to the others, and it comes back to none.
+/// A silent peer is suspected, then declared dead. Its shards move to other peers, and it returns without any.
 fn a_silent_peer_dies(mesh: &Mesh, fleet: &Fleet, peer: &str) {
     assert!(owned_by(mesh, &fleet.namespace, peer) > 0);
     fleet.peer(peer).speaks(false);
@@ -504,8 +504,8 @@ fn a_silent_peer_dies(mesh: &Mesh, fleet: &Fleet, peer: &str) {
     wait_health(mesh, peer, Health::Alive, SOON);
 }
 
-/// When all fall silent, it is the network: nobody dies of it, and it is said why.
-fn nobody_dies_of_a_mass_silence(mesh: &Mesh, fleet: &Fleet) {
+/// If all peers fall silent, the mesh assumes a network fault. It declares no peer dead, and reports why.
+fn mass_silence_declares_no_peer_dead(mesh: &Mesh, fleet: &Fleet) {
     let count = fleet.peers.len();
     fleet.peers.iter().for_each(|peer| peer.speaks(false));
     for peer in &fleet.peers {
@@ -513,8 +513,8 @@ fn nobody_dies_of_a_mass_silence(mesh: &Mesh, fleet: &Fleet) {
     }
     let shown = presence(mesh);
     assert!(shown.held_back.contains(&format!("{count} of {count}")), "{shown:?}");
-    every_node_says_how_many_are_silent(mesh, count);
-    // Longer than a lease and the drift; that nothing happens can only be waited for.
+    every_node_reports_the_mass_silence(mesh, count);
+    // Waits longer than a lease plus drift. Only waiting can show that nothing happens.
     let end = Instant::now() + Duration::from_secs(14);
     while Instant::now() < end {
         for peer in &fleet.peers {
@@ -537,16 +537,16 @@ fn nobody_dies_of_a_mass_silence(mesh: &Mesh, fleet: &Fleet) {
     .unwrap();
 }
 
-/// What a node says of a mass silence.
-struct Said {
-    /// The alarm, as the node's status shows it and as its list of alarms does, one moment after the other.
+/// One node's report of a mass silence.
+struct SilenceReport {
+    /// The alarm in the node's status, and in its alarm list a moment later.
     alarms: [Option<Value>; 2],
-    /// What the node says of the mesh.
+    /// The node's status.
     status: Value,
 }
 
-/// What each node says of a mass silence.
-fn mass_silences(mesh: &Mesh) -> Vec<Said> {
+/// Returns each node's report of a mass silence.
+fn mass_silences(mesh: &Mesh) -> Vec<SilenceReport> {
     let ask = |node: u64| {
         let status = caller(mesh, node, Wire::H2, "read")
             .call("GetStatus", json!({}))
@@ -561,19 +561,19 @@ fn mass_silences(mesh: &Mesh) -> Vec<Said> {
             alarms.find(|alarm| alarm["name"] == "MASS_SILENCE").cloned()
         };
         let alarms = [of(&status["alarms"]), of(&listed["items"])];
-        Said { alarms, status }
+        SilenceReport { alarms, status }
     };
     (1..=3).map(ask).collect()
 }
 
-/// The alarm is up on every node, and says what to look at.
-fn every_node_says_how_many_are_silent(mesh: &Mesh, count: usize) {
+/// Every node shows the alarm, with the command and the runbook to use.
+fn every_node_reports_the_mass_silence(mesh: &Mesh, count: usize) {
     let said = wait_for(SOON, "every node says so", || {
         let said = mass_silences(mesh);
         let mut alarms = said.iter().flat_map(|said| &said.alarms);
         alarms.all(Option::is_some).then_some(said)
     });
-    for Said { alarms, status } in said.unwrap() {
+    for SilenceReport { alarms, status } in said.unwrap() {
         for alarm in alarms.iter().flatten() {
             assert_eq!(alarm["node"], json!(0), "{alarm}");
             let detail = alarm["detail"].as_str().unwrap();
@@ -596,15 +596,15 @@ fn every_node_says_how_many_are_silent(mesh: &Mesh, count: usize) {
     }
 }
 
-/// While so many are silent that nobody is declared dead, a peer that is drained is given up: its shards go to whoever is
-/// heard, without its help, and nobody else's do.
+/// During a mass silence, draining a silent peer moves its shards to live peers without its acknowledgement. Other
+/// silent peers keep their shards.
 fn a_silent_peer_that_is_drained_is_given_up(mesh: &Mesh, fleet: &mut Fleet) {
     let silent: Vec<String> = fleet.peers.iter().map(|peer| peer.id.clone()).collect();
     let [drained, others @ ..] = silent.as_slice() else {
         panic!("a fleet without peers");
     };
     let newcomer = registered(mesh, 1).remove(0);
-    let acting = Acting::start(mesh, &newcomer, &fleet.namespace, &fleet.served);
+    let acting = SimulatedPeer::start(mesh, &newcomer, &fleet.namespace, &fleet.served);
     wait_health(mesh, &newcomer, Health::Alive, SOON);
     for peer in &fleet.peers {
         peer.speaks(false);
@@ -643,14 +643,14 @@ fn a_silent_peer_that_is_drained_is_given_up(mesh: &Mesh, fleet: &mut Fleet) {
 }
 
 #[test]
-fn peers_that_act_serve_and_hand_over() {
+fn live_peers_serve_and_hand_over() {
     let mesh = Mesh::start(Options::default()).unwrap();
     let set = ["presence.lease=3s", "presence.suspect_after=2s", "presence.drift=200ms"];
     mesh.mesh(["config", "set", "--yes"].into_iter().chain(set))
         .ok()
         .unwrap();
     let peers = registered(&mesh, 3);
-    the_silent_are_placed(&mesh, &peers);
+    peers_without_heartbeats_get_shards(&mesh, &peers);
     a_heartbeat_is_the_peers_own(&mesh, &peers);
     let mut fleet = Fleet::start(&mesh, &peers, 12);
     let shown = presence(&mesh);
@@ -666,7 +666,7 @@ fn peers_that_act_serve_and_hand_over() {
     a_move_waits_for_the_right_peer(&mesh, &fleet);
     a_drain_moves_shards(&mesh, &fleet, &peers[2]);
     a_silent_peer_dies(&mesh, &fleet, &peers[1]);
-    nobody_dies_of_a_mass_silence(&mesh, &fleet);
+    mass_silence_declares_no_peer_dead(&mesh, &fleet);
     a_silent_peer_that_is_drained_is_given_up(&mesh, &mut fleet);
     fleet.stop().check(12);
     agreed(&mesh);
@@ -674,7 +674,7 @@ fn peers_that_act_serve_and_hand_over() {
     mesh.stop().unwrap();
 }
 
-/// X1: the leader dies at each step of moves and in the middle of a drain. Each move ends, one way or the other.
+/// X1: the leader dies at each step of a move, and during a drain. Each move completes or is cancelled.
 #[test]
 fn moves_outlive_their_leader_at_each_step() {
     let mut mesh = Mesh::start(drains_take(Duration::from_millis(200))).unwrap();

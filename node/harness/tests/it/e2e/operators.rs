@@ -1,5 +1,5 @@
-//! Many operators at one record (M2, M12): one wins per version, the others hear what the record is now. That they lose no
-//! change among them is tested in `jepsen-style-tests/` (`operators`).
+//! Many operators change one record (M2, M12). One wins each version, and the others get the current ETag.
+//! `jepsen-style-tests/` (`operators`) tests that no change is lost.
 
 use std::{sync::Barrier, thread};
 
@@ -19,7 +19,7 @@ on_one_mesh! {
 
 const OPERATORS: usize = 20;
 
-/// In each round all send a change of the same version at once, in every form and through every node.
+/// In each round, all operators change the same version at once, over every wire and through every node.
 fn one_of_twenty_wins_each_version(mesh: &Mesh) {
     const ROUNDS: u64 = 8;
     let id = unique("contended");

@@ -1,7 +1,6 @@
-//! A node that is parted from the others, on a network of the test's own, for longer than their logs reach back, with
-//! watchers attached (S3, X3). Its watchers wait; those who come with a token from elsewhere are refused with `future`, and
-//! those who come with none with `unavailable`. When the cable is back the node is given a snapshot, and everybody is told
-//! exactly what happened in between, or that it cannot be told any more.
+//! A node with watchers is partitioned for longer than the other nodes' logs reach back (S3, X3). Its watchers wait.
+//! New watches get `future` if they bring a newer token, and `unavailable` if they bring none. After the partition
+//! heals, the node installs a snapshot. Each watcher then gets exactly the missed changes, or `compacted`.
 
 use std::{fs, thread, time::Duration};
 
@@ -18,14 +17,14 @@ use super::{
     world::{SOON, admin, agreed, caller, client, follower, register, status_of, unique, verify_audit, wait},
 };
 
-/// What a node says when others send it their state as a whole.
+/// The log message of a node that starts to receive a snapshot.
 const BY_SNAPSHOT: &str = "a snapshot begins";
-/// How long writes go on until logs are cut behind a node that is away.
+/// Time limit for writes to purge the logs past the partitioned node.
 const LOGS_ARE_CUT_WITHIN: Duration = Duration::from_secs(60);
-/// How long history is kept for retries at the least.
+/// The minimum retention of idempotency keys, and so of history.
 const HISTORY_IS_NEEDED: Duration = Duration::from_secs(60);
 
-/// Three nodes that cut their logs every so many entries, keep little of them and sign the trail often.
+/// Three nodes that snapshot every `entries` entries, purge their logs at once, and sign the trail often.
 fn options(entries: &str) -> Options {
     let settings = [
         ("RAFT__SNAPSHOT_ENTRIES", entries),
@@ -40,20 +39,20 @@ fn options(entries: &str) -> Options {
     }
 }
 
-/// A mesh of which one follower is parted from the others.
-struct Parted {
+/// A mesh with one partitioned follower.
+struct Partitioned {
     mesh: Mesh,
-    /// Which, and where it stands.
+    /// The partitioned node.
     node: u64,
     at: u64,
-    /// The last place in its log.
+    /// The last index of its log.
     last_index: u64,
-    /// How often a snapshot had begun there before.
+    /// The number of snapshots that it had received before.
     snapshots: usize,
 }
 
-impl Parted {
-    /// Pulls the cable of a node, and sees to it that it is really alone.
+impl Partitioned {
+    /// Partitions a node, and waits until it is isolated.
     fn from_the_others(mesh: Mesh, node: u64) -> Self {
         agreed(&mesh);
         let network = mesh.network().unwrap();
@@ -66,7 +65,7 @@ impl Parted {
             assert!(!network.reaches(node, *other) && !network.reaches(*other, node));
         }
         let sdk = client(&mesh, "read");
-        // It hears of no leader any more, and goes on answering what it knows.
+        // It loses its leader, but still serves local reads.
         let alone = wait_for(SOON, "the node to be on its own", || {
             status_of(&mesh, &sdk, node).filter(|status| !status.quorum)
         });
@@ -85,12 +84,12 @@ impl Parted {
         self.mesh.ids().into_iter().filter(|node| *node != self.node).collect()
     }
 
-    /// Writes until no other node's log reaches back to where this one stands.
+    /// Writes until no other node's log reaches back to the partitioned node's last entry.
     fn logs_are_cut(&self) {
         self.logs_are_cut_behind(self.last_index);
     }
 
-    /// Writes until no other node's log reaches back to an entry: whoever needs it is given a state that has it.
+    /// Writes until all other nodes have purged `entry`, so that a node that needs it gets a snapshot.
     fn logs_are_cut_behind(&self, entry: u64) {
         let load = Load::start(&self.mesh);
         let cut = wait_until(LOGS_ARE_CUT_WITHIN, "logs that are cut", || {
@@ -101,12 +100,12 @@ impl Parted {
         load.end();
     }
 
-    /// Whether a node's log reaches back to where this one stands.
+    /// Returns true if a node's log reaches back to the partitioned node's last entry.
     fn reaches_back(&self, node: u64) -> bool {
         log_index(&self.mesh, node, "purged") <= self.last_index
     }
 
-    /// The last entry that the others have.
+    /// Returns the last log index of the other nodes.
     fn last_of_others(&self) -> u64 {
         let last = self
             .others()
@@ -115,14 +114,14 @@ impl Parted {
         last.max().unwrap()
     }
 
-    /// What the node's clients see has not moved.
+    /// Asserts that the partitioned node's revision has not changed.
     fn stands_still(&self) {
         let status = status_of(&self.mesh, &client(&self.mesh, "read"), self.node).unwrap();
         assert_eq!((status.revision, status.quorum), (self.at, false));
         assert_eq!(snapshots(&self.mesh, self.node), self.snapshots);
     }
 
-    /// Puts the cable back. Answers the mesh when the node has been given a snapshot and holds what the others hold.
+    /// Heals the partition. Returns the mesh once the node has received a snapshot and caught up.
     fn healed(self) -> Mesh {
         self.stands_still();
         self.mesh.network().unwrap().join(self.node).unwrap();
@@ -132,13 +131,13 @@ impl Parted {
     }
 }
 
-/// How often others began to send a node their state as a whole.
+/// Returns the number of snapshots that a node has started to receive.
 fn snapshots(mesh: &Mesh, node: u64) -> usize {
     let said = fs::read_to_string(&mesh.node(node).unwrap().log).unwrap();
     said.matches(BY_SNAPSHOT).count()
 }
 
-/// A place in a node's log, by its own metrics; 0 where it has none.
+/// Returns a log index from a node's metrics, or 0 if it is absent.
 fn log_index(mesh: &Mesh, node: u64, at: &str) -> u64 {
     let begins = format!("meshkit_raft_log_index{{at=\"{at}\"}} ");
     let text = caller(mesh, node, Wire::H2, "observe").get("/metrics").ok().text;
@@ -146,7 +145,7 @@ fn log_index(mesh: &Mesh, node: u64, at: &str) -> u64 {
     found.unwrap_or_default()
 }
 
-/// Operations beside the load, so that revisions change several records.
+/// Runs operations in addition to the load, so that some revisions change several records.
 fn operate(mesh: &Mesh) {
     for _ in 0..3 {
         let peer = unique("worked");
@@ -156,8 +155,7 @@ fn operate(mesh: &Mesh) {
     }
 }
 
-/// What each watcher was told is the history, nothing that might be wrong with it would have gone unseen, and lists show the
-/// same.
+/// Checks each watcher's events and all lists against the history, and checks that planted bugs are found.
 fn all_saw_everything(mesh: &Mesh, watchers: &[&Watcher], history: &mut History) {
     let last = register(mesh, &unique("last")).changed_revision;
     for watcher in watchers {
@@ -178,8 +176,8 @@ fn all_saw_everything(mesh: &Mesh, watchers: &[&Watcher], history: &mut History)
 }
 
 #[test]
-fn watchers_of_a_parted_node_miss_nothing() {
-    let name = "e2e::partition::watchers_of_a_parted_node_miss_nothing";
+fn watchers_of_a_partitioned_node_miss_nothing() {
+    let name = "e2e::partition::watchers_of_a_partitioned_node_miss_nothing";
     let Some(network) = Network::enter(name, 3).unwrap() else {
         return;
     };
@@ -190,19 +188,19 @@ fn watchers_of_a_parted_node_miss_nothing() {
     let comes = [Form::Sse2, Form::Grpc].map(|form| Watcher::stays(&mesh, elsewhere, form));
     operate(&mesh);
 
-    let parted = Parted::from_the_others(mesh, node);
+    let parted = Partitioned::from_the_others(mesh, node);
     let late = Watcher::with_snapshot(&parted.mesh, node, Form::Sse1);
     let loads = [(); 3].map(|()| Load::start(&parted.mesh));
     operate(&parted.mesh);
     parted.logs_are_cut();
-    // Those who come with what they were told elsewhere know more than the node: it refuses, and tells them nothing old.
+    // These watchers bring tokens that are ahead of the node. It refuses them instead of sending old data.
     for watcher in &comes {
         watcher.goes_to(&parted.mesh, node);
         let refused = wait_until(SOON, "a refusal", || !watcher.refusals().is_empty());
         refused.unwrap();
     }
     assert!(attached.iter().all(|watcher| watcher.reached() == parted.at));
-    // Who knows nothing yet is not begun with what may be old.
+    // A new watch does not start from possibly stale state.
     let refused = late.refusals();
     assert!(
         !refused.is_empty() && refused.iter().all(|code| code == "unavailable"),
@@ -238,11 +236,11 @@ fn watchers_of_a_parted_node_miss_nothing() {
     mesh.stop().unwrap();
 }
 
-/// What happened meanwhile was also compacted away: it cannot be told any more, and that is said, with what to do. The
-/// node's audit files say so in their place. It takes a minute, since history that retries may need is kept so long.
+/// The missed changes are also compacted, so watchers get `compacted` and start again. The node's audit files record
+/// the gap. The test takes a minute, the minimum retention of history.
 #[test]
-fn watchers_of_a_parted_node_that_history_has_left_begin_anew() {
-    let name = "e2e::partition::watchers_of_a_parted_node_that_history_has_left_begin_anew";
+fn watchers_of_a_partitioned_node_restart_after_compaction() {
+    let name = "e2e::partition::watchers_of_a_partitioned_node_restart_after_compaction";
     let Some(network) = Network::enter(name, 3).unwrap() else {
         return;
     };
@@ -255,8 +253,8 @@ fn watchers_of_a_parted_node_that_history_has_left_begin_anew() {
     let spared = Watcher::stays(&mesh, elsewhere, Form::Grpc);
     operate(&mesh);
 
-    let parted = Parted::from_the_others(mesh, node);
-    // The last that is let go of, some of what the node has not heard of among it; and all of it as it was.
+    let parted = Partitioned::from_the_others(mesh, node);
+    // Writes revisions that the node misses and that will be compacted. The test records the history first.
     let forgotten = (0..60).map(|_| register(&parted.mesh, &unique("forgotten")).changed_revision);
     let to = forgotten.max().unwrap();
     assert!(to > parted.at + 50);
@@ -267,7 +265,8 @@ fn watchers_of_a_parted_node_that_history_has_left_begin_anew() {
         "the floor is {floor}, and the node stands at {}",
         parted.at
     );
-    // Logs are cut only now: as soon as they are, a state is read for the node, and one of before still tells what happened.
+    // Purges the logs only now. The leader builds the snapshot as soon as they are purged, and an earlier one would
+    // still contain the history.
     assert!(parted.others().iter().all(|node| parted.reaches_back(*node)));
     parted.logs_are_cut_behind(parted.last_of_others());
     operate(&parted.mesh);
@@ -282,11 +281,11 @@ fn watchers_of_a_parted_node_that_history_has_left_begin_anew() {
     let watchers: Vec<&Watcher> = attached.iter().chain([&spared]).collect();
     all_saw_everything(&mesh, &watchers, &mut history);
     assert!(spared.refusals().is_empty() && spared.streams() == 1);
-    the_files_say_that_there_is_a_gap(&mesh, node, stood, floor);
+    audit_files_record_the_gap(&mesh, node, stood, floor);
     mesh.stop().unwrap();
 }
 
-/// Lets go of history as soon as it may be. Answers the oldest revision that is kept.
+/// Compacts as soon as the history is old enough. Returns the oldest kept revision.
 fn compacted(mesh: &Mesh, to: u64) -> u64 {
     let sdk = client(mesh, "admin");
     let request = v1::CompactHistoryRequest {
@@ -307,8 +306,8 @@ fn compacted(mesh: &Mesh, to: u64) -> u64 {
     compacted.unwrap()
 }
 
-/// One line in the place of what the node never heard of; before and after it every record once.
-fn the_files_say_that_there_is_a_gap(mesh: &Mesh, node: u64, stood: u64, floor: u64) {
+/// The audit files have one gap line for the missed records, and every other record once.
+fn audit_files_record_the_gap(mesh: &Mesh, node: u64, stood: u64, floor: u64) {
     let head = agreed(mesh).0;
     let number = |line: &Value, name: &str| line[name].as_u64().unwrap();
     let written = |lines: &[Value]| {
@@ -324,7 +323,7 @@ fn the_files_say_that_there_is_a_gap(mesh: &Mesh, node: u64, stood: u64, floor: 
         panic!("{} lines about a gap", gaps.len())
     };
     let (before, after) = lines.split_at(*gap);
-    // It may have had entries more when its cable was pulled, of which it hears only later that they are committed.
+    // The node may have had more entries at the partition, and learns only later that they are committed.
     let (left, next) = (number(&after[0], "afterRevision"), number(&after[0], "nextRevision"));
     assert!(
         stood <= left && left + 1 < floor,
@@ -338,7 +337,7 @@ fn the_files_say_that_there_is_a_gap(mesh: &Mesh, node: u64, stood: u64, floor: 
     assert_eq!(revisions(before), (1..=left).collect::<Vec<_>>());
     let kept = revisions(after);
     assert_eq!(kept, (floor..=kept[kept.len() - 1]).collect::<Vec<_>>());
-    // The others were there all the time.
+    // The other nodes have no gap.
     for other in mesh.ids().into_iter().filter(|other| *other != node) {
         let lines = super::trail::lines(&files_of(mesh, other));
         assert!(lines.iter().all(|line| line["kind"] != "gap"), "node {other} has a gap");

@@ -1,4 +1,4 @@
-//! Peers that act: their credentials, and heartbeats in their name for as long as a test needs them alive.
+//! Credentials for peers, and background heartbeats that keep peers alive during a test.
 
 use std::{
     collections::BTreeMap,
@@ -43,7 +43,7 @@ pub struct Alive {
 }
 
 impl Alive {
-    /// Waits until the mesh sees all of them alive. They are registered already.
+    /// Starts heartbeats for registered peers, and waits until the mesh reports all of them alive.
     pub fn begin(mesh: &Mesh, ids: &[&str]) -> Self {
         let tokens: BTreeMap<String, String> = ids.iter().map(|id| ((*id).to_owned(), token(mesh, id))).collect();
         let nodes = mesh
@@ -72,7 +72,7 @@ impl Drop for Alive {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
         if let Some(beating) = self.beating.take() {
-            // A panic in there has been printed; what misses the heartbeats fails by itself.
+            // The thread has already printed its panic. A test that needs the heartbeats fails by itself.
             drop(beating.join());
         }
     }
@@ -82,7 +82,7 @@ fn beat(nodes: &Vec<String>, tokens: &BTreeMap<String, String>, tls: &Tls, stop:
     while !stop.load(Ordering::Relaxed) {
         for (id, token) in tokens {
             for api in nodes {
-                // Whoever leads answers; a node that is down is no concern of a peer's.
+                // Only the leader handles the heartbeat. Errors from other nodes are ignored.
                 let at = Caller::new(api, Wire::H2, tls.clone()).bearer(token);
                 if at
                     .try_call("Heartbeat", json!({ "id": id }))

@@ -1,5 +1,5 @@
-//! A node whose data is gone (X4): the others fill it again while they serve, from their log, or by snapshot where the
-//! log does not reach back; and it is a full member after that. And who may read what is on a disk (M6).
+//! The cluster rebuilds a wiped node while it serves (X4): from the log, or by snapshot if the log is purged. The node
+//! is then a full member again. Also tests the permissions of the data directory (M6).
 
 use std::{
     fs,
@@ -16,11 +16,11 @@ use rustix::process::Signal;
 
 use super::world::{SOON, agreed, client, follower, leader, register, short_logs, unique, verify_audit, wait};
 
-/// What a node says when others send it their state as a whole.
+/// The log message of a node that starts to receive a snapshot.
 const BY_SNAPSHOT: &str = "a snapshot begins";
 
 #[test]
-fn a_wiped_node_is_filled_again_from_the_log() {
+fn wiped_node_is_rebuilt_from_the_log() {
     let mut mesh = Mesh::start(Options::default()).unwrap();
     let wiped = follower(&mesh);
     let told = rebuilt_under_writes(&mut mesh, wiped);
@@ -30,12 +30,12 @@ fn a_wiped_node_is_filled_again_from_the_log() {
     mesh.stop().unwrap();
 }
 
-/// Wipes a node while its cluster has no leader. It must not be told to found another cluster.
+/// Wipes a node while its cluster has no leader. Its messages must not suggest initializing a new cluster.
 fn waits_for_a_leader(mesh: &mut Mesh, wiped: u64) {
     let node = mesh.node(wiped).unwrap().clone();
     let leads = leader(mesh);
     let other = if leads == wiped { follower(mesh) } else { leads };
-    // The leader last: the node that is left does not lead.
+    // Stops the leader last, so that the remaining node is not the leader.
     for node in [wiped + other - leads, leads] {
         mesh.kill(node).unwrap();
     }
@@ -57,9 +57,9 @@ fn waits_for_a_leader(mesh: &mut Mesh, wiped: u64) {
 }
 
 #[test]
-fn a_wiped_node_is_filled_again_by_snapshot() {
+fn wiped_node_is_rebuilt_by_snapshot() {
     let mut mesh = Mesh::start(short_logs(&[("SNAPSHOT_CHUNK_BYTES", "4096")])).unwrap();
-    // Enough that each log is cut several times over.
+    // Enough writes to purge each log several times.
     let id = unique("many");
     register(&mesh, &id);
     patch(&mesh, &id, 400);
@@ -71,8 +71,8 @@ fn a_wiped_node_is_filled_again_by_snapshot() {
     mesh.stop().unwrap();
 }
 
-/// The log keeps nothing by itself, and a snapshot takes several seconds: one is enough all the same, and the node is seen
-/// to be rebuilt for as long as it takes.
+/// The log retains no entries, and a snapshot takes several seconds. One snapshot must be enough, and the status must
+/// show the rebuild throughout.
 #[test]
 fn one_snapshot_is_enough_however_much_is_written_meanwhile() {
     let slow = [("SNAPSHOT_CHUNK_BYTES", "65536"), ("SNAPSHOT_BYTES_PER_S", "1048576")];
@@ -84,7 +84,7 @@ fn one_snapshot_is_enough_however_much_is_written_meanwhile() {
     let (directory, log) = (mesh.scratch().to_owned(), mesh.node(wiped).unwrap().log.clone());
     let before = fs::read_to_string(&log).unwrap().len();
     let said = |what: &str| fs::read_to_string(&log).unwrap()[before..].contains(what);
-    // The other follower asks around, and knows a moment later.
+    // The other follower polls its peers, so it learns of the rebuild a moment later.
     let mut others = nodes.iter().filter(|node| node.id != wiped && node.id != leads);
     let other = others.next().unwrap().api.as_str();
     let (shown, shown_by_other) = (AtomicBool::new(false), AtomicBool::new(false));
@@ -132,7 +132,7 @@ fn one_snapshot_is_enough_however_much_is_written_meanwhile() {
     mesh.stop().unwrap();
 }
 
-/// Enough that a snapshot takes some seconds at a MiB a second.
+/// Writes enough data for a snapshot to take several seconds at 1 MiB/s.
 pub fn write_some_mib(mesh: &Mesh) {
     let id = unique("large");
     register(mesh, &id);
@@ -148,7 +148,7 @@ pub fn write_some_mib(mesh: &Mesh) {
     }
 }
 
-/// So many changes of one peer, each acknowledged.
+/// Makes `times` acknowledged changes to one peer.
 fn patch(mesh: &Mesh, id: &str, times: u64) {
     let sdk = client(mesh, "operate");
     for n in 0..times {
@@ -161,8 +161,7 @@ fn patch(mesh: &Mesh, id: &str, times: u64) {
     }
 }
 
-/// Kills a node, removes its data and starts it, with a writer going on all the time; until it holds what the others
-/// hold. Answers what it said meanwhile.
+/// Kills, wipes and restarts a node under write load, and waits until it has caught up. Returns its log since the wipe.
 fn rebuilt_under_writes(mesh: &mut Mesh, wiped: u64) -> String {
     for _ in 0..10 {
         register(mesh, &unique("before"));
@@ -180,7 +179,7 @@ fn rebuilt_under_writes(mesh: &mut Mesh, wiped: u64) -> String {
                     endpoints: vec!["127.0.0.1:9000".to_owned()],
                     ..Default::default()
                 };
-                // The SDK tries again until its deadline; one key, so one peer.
+                // The SDK retries under one idempotency key until its deadline, so the peer is registered once.
                 wait(sdk.register_peer(registration)).unwrap();
                 written.fetch_add(1, Ordering::Relaxed);
                 thread::sleep(Duration::from_millis(5));
@@ -206,7 +205,7 @@ fn rebuilt_under_writes(mesh: &mut Mesh, wiped: u64) -> String {
     });
     let (revision, digest) = agreed(mesh);
     assert!(revision > written.load(Ordering::Relaxed), "{revision} {digest}");
-    // Its own word, of its own state: everything that was acknowledged, and the whole trail.
+    // Local reads from the rebuilt node show every acknowledged write and the whole trail.
     let own = mesh.node(wiped).unwrap().api.clone();
     let local = api_client::CallOptions {
         only: Some(own.parse().unwrap()),
@@ -237,7 +236,7 @@ fn rebuilt_under_writes(mesh: &mut Mesh, wiped: u64) -> String {
     }
     assert_eq!(found, written.load(Ordering::Relaxed));
     verify_audit(mesh);
-    // What it holds is one thing, that it knows so another: only then it has a vote to give.
+    // The node votes only after it has confirmed that it has caught up.
     let votes = wait_for(SOON, "its vote", || {
         let said = fs::read_to_string(&node.log).unwrap()[said_before..].to_owned();
         said.contains("this node has recovered, and votes").then_some(said)
@@ -245,7 +244,7 @@ fn rebuilt_under_writes(mesh: &mut Mesh, wiped: u64) -> String {
     votes.unwrap()
 }
 
-/// With another node gone, nothing is acknowledged but by the one that was rebuilt.
+/// With another node down, every write needs the rebuilt node's acknowledgement.
 fn votes_again(mesh: &mut Mesh, rebuilt: u64) {
     let other = mesh.ids().into_iter().find(|node| *node != rebuilt).unwrap();
     mesh.kill(other).unwrap();
@@ -256,7 +255,7 @@ fn votes_again(mesh: &mut Mesh, rebuilt: u64) {
 }
 
 #[test]
-fn nobody_else_on_the_machine_can_read_what_a_node_keeps() {
+fn data_directory_is_readable_only_by_its_owner() {
     let mut mesh = Mesh::start(Options {
         nodes: 1,
         ..Options::default()
@@ -265,7 +264,7 @@ fn nobody_else_on_the_machine_can_read_what_a_node_keeps() {
     register(&mesh, "kept");
     let data = mesh.node(1).unwrap().data.clone();
     private(&data);
-    // Also where the directory was made by somebody who was less careful, and files are new.
+    // The node also tightens the permissions of an existing directory, and of new files.
     mesh.signal(1, Signal::TERM).unwrap();
     mesh.wait_ended(1, SOON).unwrap();
     fs::set_permissions(&data, fs::Permissions::from_mode(0o755)).unwrap();
@@ -282,12 +281,12 @@ fn private(data: &Path) {
     assert!(files_below(data) > 5, "nothing was looked at");
 }
 
-/// Looks at everything below a directory; answers how many files there are.
+/// Checks the permissions of everything below a directory, and returns the number of files.
 fn files_below(directory: &Path) -> usize {
     let mut found = 0;
     for entry in fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
-        // The store may have done with a file in between.
+        // The store may have deleted the file meanwhile.
         let Ok(meta) = fs::symlink_metadata(&path) else {
             continue;
         };

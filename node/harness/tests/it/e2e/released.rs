@@ -1,6 +1,6 @@
-//! Today's programs read all files of the latest release, and go on from there: data directories, a backup, an export of the
-//! trail, tokens, cursors, a map of shards, configuration and keys. The release's own programs made
-//! the files (`scripts/fixtures.py`).
+//! Today's programs read and continue from all files of the latest release. These are data directories, a backup, an
+//! audit export, tokens, cursors, a shard map, configuration and keys. The release's own programs made the files
+//! (`scripts/fixtures.py`).
 
 use std::{
     collections::BTreeMap,
@@ -29,7 +29,7 @@ use crate::released::{includes, path, text, unpacked};
 const MESH: &str = "shop";
 const CLUSTER: &str = "main";
 
-/// A folder with the files of the released mesh: keys, certificates and configuration, and the data of one of its states.
+/// Unpacks the released mesh's keys, certificates and configuration, and the data of one of its states.
 fn folder(state: &str) -> TempDir {
     let folder = tempfile::Builder::new().prefix("meshkit-test-").tempdir().unwrap();
     for part in ["home", state] {
@@ -40,7 +40,7 @@ fn folder(state: &str) -> TempDir {
     folder
 }
 
-/// A token that is signed with the released key.
+/// Returns a token that is signed with the released key.
 fn signed(folder: &Path, subject: &str, scope: &str) -> String {
     let (key, out) = (folder.join("jwt.key"), folder.join(format!("{subject}.signed")));
     let paths = [&key, &out].map(|path| path.to_str().unwrap().to_owned());
@@ -50,7 +50,7 @@ fn signed(folder: &Path, subject: &str, scope: &str) -> String {
     fs::read_to_string(out).unwrap().trim().to_owned()
 }
 
-/// The released mesh of one node with the data of `state`, on free ports. The node does not run yet.
+/// Opens the released one-node mesh with the data of `state`, on free ports. Does not start the node.
 fn released(state: &str) -> Mesh {
     let folder = folder(state);
     let at = |name: &str| folder.path().join(name);
@@ -100,7 +100,7 @@ fn stop(mesh: &mut Mesh) {
     mesh.wait_ended(1, SOON).unwrap();
 }
 
-/// History as a backup has it, by key: each revision with its canonical bytes, and the chain and digest behind it.
+/// Returns the history rows of a backup by key. Each has a revision's canonical bytes, chain hash and digest.
 fn history(backup: &[u8]) -> BTreeMap<Vec<u8>, Vec<u8>> {
     let mut decoder = Decoder::new();
     decoder.push(backup);
@@ -115,7 +115,7 @@ fn history(backup: &[u8]) -> BTreeMap<Vec<u8>, Vec<u8>> {
     history
 }
 
-/// Every revision that the release's backup has is the same here to the last bit, and so is the state's digest behind it.
+/// Asserts that every revision of the release's backup, including its digest, is bit-identical in this mesh.
 fn equals(mesh: &Mesh, backup: &str) {
     mesh.mesh(["backup", "save", "today.backup"]).ok().unwrap();
     let today = history(&fs::read(mesh.scratch().join("today.backup")).unwrap());
@@ -136,8 +136,8 @@ fn joined(path: &str, name: &str, value: &str) -> String {
     format!("/meshkit/{path}{separator}{name}={value}")
 }
 
-/// Cursors and watch tokens of the release are gone on from, and bring what they brought from the release's own nodes.
-fn positions_go_on(mesh: &Mesh) {
+/// Cursors and watch tokens of the release still work, and return what the release's own nodes returned.
+fn cursors_and_tokens_resume(mesh: &Mesh) {
     let at = caller(mesh, 1, Wire::H2, "admin");
     let positions: Value = serde_json::from_str(&text("positions.json")).unwrap();
     for cursor in positions["cursors"].as_array().unwrap() {
@@ -146,16 +146,16 @@ fn positions_go_on(mesh: &Mesh) {
         let (found, wanted) = (&page.json["items"], &cursor["items"]);
         assert!(includes(found, wanted), "{path}: {found}\nnot {wanted}");
     }
-    // At once: a watch takes as long as it was given.
+    // Runs the watches in parallel, because each lasts for its whole timeout.
     std::thread::scope(|all| {
         for token in positions["tokens"].as_array().unwrap() {
-            all.spawn(|| a_watch_goes_on(&at, token));
+            all.spawn(|| watch_resumes(&at, token));
         }
     });
 }
 
 /// A watch with a token of the release begins with the events that the release's own node sent.
-fn a_watch_goes_on(at: &Caller, token: &Value) {
+fn watch_resumes(at: &Caller, token: &Value) {
     let path = token["path"].as_str().unwrap();
     let wanted = token["events"].as_array().unwrap();
     let resumed = joined(path, "token", token["token"].as_str().unwrap());
@@ -165,10 +165,10 @@ fn a_watch_goes_on(at: &Caller, token: &Value) {
     }
 }
 
-/// The first units or records of a watch, as `[event, data]`.
+/// Returns the first units or records of a watch, as `[event, data]`.
 fn watched(at: &Caller, path: &str, count: usize) -> Vec<Value> {
     let mut said = String::new();
-    // A watch lasts as long as it was given. Nearly always the first time is enough.
+    // A watch lasts for its whole timeout. The short one is nearly always enough.
     for lasts in ["3s", "20s"] {
         let at = at
             .clone()
@@ -191,26 +191,25 @@ fn watched(at: &Caller, path: &str, count: usize) -> Vec<Value> {
     panic!("{path} brought {said}")
 }
 
-/// The node was killed before anything of its state was on disk: every command that it took is applied again, by today's
-/// program.
+/// The node was killed before it flushed any state, so today's program replays every command.
 #[test]
-fn a_killed_nodes_log_comes_to_the_same_state() {
+fn a_killed_nodes_log_replays_to_the_same_state() {
     let mut mesh = released("killed");
     start(&mut mesh);
     equals(&mesh, "killed.backup");
-    positions_go_on(&mesh);
+    cursors_and_tokens_resume(&mesh);
     verify_audit(&mesh);
     mesh.mesh(["audit", "export", "today.jsonl"]).ok().unwrap();
     for line in ["audit verify", "audit verify --file today.jsonl"] {
         let released = mesh.run_as(Programs::RELEASED_MESH, "admin", line.split(' '));
         released.ok().unwrap();
     }
-    a_map_of_shards_goes_on(&mesh);
+    shard_map_resumes(&mesh);
     mesh.stop().unwrap();
 }
 
-/// A router serves from its kept map before it asks the mesh, and updates the map from its token.
-fn a_map_of_shards_goes_on(mesh: &Mesh) {
+/// A router serves from its cached map before it contacts the mesh, and updates the map from its token.
+fn shard_map_resumes(mesh: &Mesh) {
     let file = mesh.scratch().join("shards.map");
     fs::write(&file, unpacked("shards.map")).unwrap();
     let options = Options {
@@ -233,9 +232,9 @@ fn a_map_of_shards_goes_on(mesh: &Mesh) {
     });
 }
 
-/// A directory that was stopped in good order, after a lost quorum was recovered, with an invitation out.
+/// The directory is from a graceful stop, after a quorum recovery, with a pending invitation.
 #[test]
-fn a_stopped_nodes_directory_is_taken_up() {
+fn a_stopped_nodes_directory_is_opened() {
     let mut mesh = released("stopped");
     let trail = |mesh: &Mesh| {
         let files = fs::read_dir(mesh.node(1).unwrap().data.join("audit")).unwrap();
@@ -250,7 +249,7 @@ fn a_stopped_nodes_directory_is_taken_up() {
     assert!(written.lines().count() > 100);
     start(&mut mesh);
     equals(&mesh, "mesh.backup");
-    positions_go_on(&mesh);
+    cursors_and_tokens_resume(&mesh);
     let checkpoint = mesh.scratch().join("checkpoint.json");
     fs::write(&checkpoint, unpacked("checkpoint.json")).unwrap();
     let checkpoint = checkpoint.to_str().unwrap().to_owned();
@@ -263,7 +262,7 @@ fn a_stopped_nodes_directory_is_taken_up() {
         .unwrap();
     assert_eq!(recovered.json().unwrap()["items"].as_array().unwrap().len(), 1);
 
-    // It lives on: the node's own trail goes on where it ended, and the mesh is raised to today's level.
+    // The node's audit files continue without a gap, and the mesh is raised to today's feature level.
     mesh.mesh(["peers", "register", "today", "--endpoint", "10.0.0.1:8443"])
         .ok()
         .unwrap();
@@ -287,7 +286,7 @@ fn a_stopped_nodes_directory_is_taken_up() {
     mesh.stop().unwrap();
 }
 
-/// Restores a backup with one of the programs into a cluster that the mesh never had, and starts it with that program.
+/// Restores a backup into a new cluster with `program`, and starts the cluster with that program.
 fn restored(program: &str, backup: &[u8]) -> Mesh {
     let mut mesh = released("stopped");
     fs::write(mesh.scratch().join("mesh.backup"), backup).unwrap();
@@ -323,9 +322,9 @@ fn a_backup_is_verified_and_restored() {
     mesh.stop().unwrap();
 }
 
-/// A mesh that is still at the first level: the released program begins none, but goes on with one.
+/// A mesh at feature level 1. The released program does not create such a mesh, but can run one.
 #[test]
-fn a_mesh_of_level_1_is_taken_up_and_raised() {
+fn a_mesh_of_level_1_is_opened_and_raised() {
     Programs::find().unwrap().released().unwrap();
     let mut mesh = restored(Programs::RELEASED_NODE, &made(1, Overrides::new()));
     let level = |mesh: &Mesh| {
@@ -348,7 +347,7 @@ fn a_mesh_of_level_1_is_taken_up_and_raised() {
     mesh.stop().unwrap();
 }
 
-/// A release that renames or drops a setting without a word leaves its value behind: nothing of it is lost in silence.
+/// If a release renames or drops a setting, the stored value remains. It must be shown, not silently lost.
 #[test]
 fn settings_of_another_release_are_kept_shown_and_reset() {
     let (limit, rule) = ("limits.retired", "approvals.peers.retire");
@@ -365,7 +364,7 @@ fn settings_of_another_release_are_kept_shown_and_reset() {
         let logged = wait_until(SOON, name, || log().contains(name));
         assert!(logged.is_ok(), "{}", log());
     }
-    // The rule's action is not known, so the rule counts for every action that can have one.
+    // The rule's action is unknown, so the rule applies to every action that can have one.
     let admin = caller(&mesh, 1, Wire::H2, "admin");
     let waits = |call: &str, request: Value| {
         let reply = admin.call(call, request);
@@ -391,7 +390,7 @@ fn settings_of_another_release_are_kept_shown_and_reset() {
     mesh.stop().unwrap();
 }
 
-/// The backup of a mesh at a feature level, with these settings and one peer.
+/// Builds the backup of a mesh at a feature level, with these settings and one peer.
 fn made(feature_level: u32, settings: Overrides) -> Vec<u8> {
     let main = ClusterId::new(CLUSTER).unwrap();
     let init = sm::InitMesh {
@@ -457,7 +456,7 @@ fn an_export_of_the_trail_is_verified() {
     assert!(!told.stdout.is_empty(), "{told:?}");
 }
 
-/// The context file as it was written, and the release's own list of all keys of a node's configuration.
+/// Reads the release's context file and its default node configuration, which lists every key.
 #[test]
 fn configuration_files_are_read() {
     let mut mesh = released("stopped");

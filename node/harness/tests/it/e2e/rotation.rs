@@ -1,5 +1,5 @@
-//! Certificates and keys are replaced under load, by the commands of the runbook, and nobody whose credential is good
-//! notices (S4). What is not good any more is refused, also on connections that were open.
+//! Rotates certificates and keys under load with the runbook's commands (S4). Clients with valid credentials are
+//! unaffected. Withdrawn credentials are refused, also on open connections.
 
 use std::{
     fs,
@@ -27,7 +27,7 @@ use super::{
 
 const RUNBOOK: &str = "../../docs/runbooks/rotate-certificates-and-keys.md";
 
-/// The commands under each heading of the runbook, in order.
+/// Returns the commands under each heading of the runbook, in order.
 fn runbook() -> Vec<(String, Vec<String>)> {
     let text = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(RUNBOOK)).unwrap();
     let mut steps: Vec<(String, Vec<String>)> = Vec::new();
@@ -87,7 +87,7 @@ pub fn rekey(mesh: &Mesh, node: u64) {
     play(mesh, &[issue]);
 }
 
-/// What a node's `/metrics` says of certificates of one use.
+/// Returns a node's certificate expiry samples for one use.
 pub fn ends(mesh: &Mesh, node: u64, of: &str) -> Vec<String> {
     let text = caller(mesh, node, Wire::H2, "observe").get("/metrics").ok().text;
     let begin = format!("meshkit_certificate_expiry_seconds{{use=\"{of}\"");
@@ -101,7 +101,7 @@ fn until_all(mesh: &Mesh, what: &str, is_so: impl Fn(u64) -> bool) {
     wait_until(SOON, what, || mesh.ids().into_iter().all(&is_so)).unwrap();
 }
 
-/// Callers of the SDK that read and write without pause, each as whoever it is told to be.
+/// SDK clients that write and read continuously, each with a replaceable credential.
 struct Load {
     stop: Arc<AtomicBool>,
     callers: Vec<Arc<Working>>,
@@ -139,12 +139,12 @@ impl Load {
         Self { stop, callers, threads }
     }
 
-    /// One caller goes by another credential from its next request on.
+    /// Switches one caller to another credential, from its next request on.
     fn switch(&self, caller: usize, client: Client) {
         *self.callers[caller].client.lock().unwrap() = client;
     }
 
-    /// Waits until every caller has done some more with what it has now.
+    /// Waits until every caller has made progress with its current credential.
     fn goes_on(&self) {
         let before: Vec<_> = self.callers.iter().map(|c| c.done.load(Ordering::Relaxed)).collect();
         let moved = wait_until(SOON, "the load goes on", || {
@@ -177,7 +177,7 @@ impl Load {
 }
 
 impl Working {
-    /// Writes something and reads it.
+    /// Registers a peer and reads it.
     fn work(&self) {
         let client = self.client.lock().unwrap().clone();
         let id = unique("rotated");
@@ -192,12 +192,12 @@ impl Working {
             self.failed.lock().unwrap().push(format!("{id}: {failure}"));
         }
         self.done.fetch_add(1, Ordering::Relaxed);
-        // Steady, not as fast as the machine can: others use it too.
+        // Paces the load, because other tests share the machine.
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
-/// The SDK with a credential, as a context file says it; trusts what the mesh's bundle holds now.
+/// Returns an SDK client with a credential in context-file syntax. It trusts the mesh's current CA bundle.
 fn sdk(mesh: &Mesh, credential: &str) -> Client {
     let file = mesh.scratch().join(format!("{}.toml", unique("sdk")));
     let bundle = file.with_extension("ca");
@@ -242,7 +242,7 @@ fn open(mesh: &Mesh, node: u64, wire: Wire, identity: &Identity) -> Caller {
         .kept()
 }
 
-/// Status and code of a read; an error if the connection carries no more, and another cannot be opened.
+/// Returns the status and code of a read. Fails if the connection is closed and cannot be reopened.
 fn read(at: &Caller) -> Result<(u16, String), String> {
     let reply = at.try_raw("GET", "/meshkit/peers?limit=1", "", Bytes::new())?;
     Ok((reply.status, reply.str("code").to_owned()))
@@ -256,7 +256,7 @@ fn shown(mesh: &Mesh, node: u64, wire: Wire, (cert, key): &Identity) -> Caller {
     Caller::new(&mesh.node(node).unwrap().api, wire, tls)
 }
 
-/// Watches at every node, in every form, by a certificate.
+/// Opens watches with a certificate on every node, over every wire.
 fn watch_with(mesh: &Mesh, identity: &Identity) -> Vec<(Wire, JoinHandle<Reply>)> {
     const WIRES: [Wire; 5] = Wire::ALL;
     let open = |node| counted(mesh, node, &["meshkit_api_watches{"]);
@@ -283,14 +283,14 @@ fn watch_with(mesh: &Mesh, identity: &Identity) -> Vec<(Wire, JoinHandle<Reply>)
     watching
 }
 
-/// A watch was ended with the reason, and with a token that goes on by another certificate.
-fn are_told(mesh: &Mesh, wire: Wire, ended: &Reply, identity: &Identity) {
+/// Asserts that a watch ended with the reason, and with a token that resumes under another certificate.
+fn check_ended_and_resumes(mesh: &Mesh, wire: Wire, ended: &Reply, identity: &Identity) {
     let problem = match wire.is_rest() {
         false => ended.json.clone(),
         true => {
             let last = ended.text.rsplit("event: error\n").next().unwrap();
             let data = last.lines().find_map(|line| line.strip_prefix("data: "));
-            let data = data.unwrap_or_else(|| panic!("{wire:?}: the stream ended without a word: {ended:?}"));
+            let data = data.unwrap_or_else(|| panic!("{wire:?}: the stream ended without an error event: {ended:?}"));
             serde_json::from_str(data).unwrap()
         }
     };
@@ -309,7 +309,7 @@ fn are_told(mesh: &Mesh, wire: Wire, ended: &Reply, identity: &Identity) {
     }
 }
 
-/// A client's certificate of the CA in `ca` that is good for this long. `certs client` counts in days.
+/// Issues a client certificate from `ca` with this lifetime. `certs client` counts only in days.
 fn short_lived(mesh: &Mesh, ca: &str, lives: Duration) -> Identity {
     let read = |extension: &str| fs::read_to_string(dev_file(mesh, &format!("{ca}.{extension}"))).unwrap();
     let signing = rcgen::KeyPair::from_pem(&read("key")).unwrap();
@@ -338,7 +338,7 @@ pub fn rotating() -> Options {
     }
 }
 
-/// Issues the client `ops` a certificate of the CA in force.
+/// Issues the client `ops` a certificate from the current CA.
 fn issue_ops(mesh: &Mesh) {
     let issue = "meshkit-node certs client --ca ca.crt --ca-key ca.key --mesh $MESH --name ops --out ops --force";
     play(mesh, &[issue.to_owned()]);
@@ -349,7 +349,7 @@ pub fn bytes(file: PathBuf) -> Vec<u8> {
 }
 
 #[test]
-fn everything_is_replaced_under_load_as_the_runbook_says() {
+fn runbook_rotates_all_credentials_under_load() {
     let mesh = Mesh::start(rotating()).unwrap();
     let steps = runbook();
     let mut steps = steps.iter();
@@ -371,7 +371,7 @@ fn everything_is_replaced_under_load_as_the_runbook_says() {
     ]);
     load.goes_on();
 
-    // Nodes' certificates: new ends for all, a new key for the first.
+    // Renews all node certificates, and gives the first node a new key.
     let before: Vec<_> = mesh.ids().iter().map(|&node| ends(&mesh, node, "node")).collect();
     assert!(before.iter().all(|ends| ends.len() == 1), "{before:?}");
     step("Renew a node's certificate");
@@ -380,7 +380,7 @@ fn everything_is_replaced_under_load_as_the_runbook_says() {
     });
     load.goes_on();
 
-    // The CA. First both are trusted, by clients too.
+    // Rotates the CA. At first, nodes and clients trust both.
     step("Trust both");
     until_all(&mesh, "two authorities", |node| ends(&mesh, node, "ca").len() == 2);
     load.switch(0, with_token(&mesh, &mesh.scratch().join("operate.jwt")));
@@ -393,7 +393,7 @@ fn everything_is_replaced_under_load_as_the_runbook_says() {
     });
     load.switch(1, with_certificate(&mesh));
     load.goes_on();
-    // The certificate before still counts …
+    // The old client certificate is still accepted.
     let left: Vec<_> = mesh
         .ids()
         .iter()
@@ -403,12 +403,12 @@ fn everything_is_replaced_under_load_as_the_runbook_says() {
         assert_eq!(read(at).unwrap(), (200, String::new()));
     }
     let watching = watch_with(&mesh, &old_ops);
-    // … until its authority is dropped: then neither an open connection nor a new one is good for anything.
+    // Once its CA is dropped, it is refused on open and on new connections.
     step("Drop the old one");
     until_all(&mesh, "one authority", |node| ends(&mesh, node, "ca").len() == 1);
     let new_ops = (bytes(dev_file(&mesh, "ops.crt")), bytes(dev_file(&mesh, "ops.key")));
     for (wire, watch) in watching {
-        are_told(&mesh, wire, &watch.join().unwrap(), &new_ops);
+        check_ended_and_resumes(&mesh, wire, &watch.join().unwrap(), &new_ops);
     }
     for at in &left {
         match read(at) {
@@ -428,14 +428,14 @@ fn everything_is_replaced_under_load_as_the_runbook_says() {
         );
     }
     load.goes_on();
-    // Requests are still carried from node to node.
+    // Forwarding between nodes still works.
     let (from, id) = (follower(&mesh), unique("forwarded"));
     caller(&mesh, from, Wire::H2, "operate")
         .with("mesh-route", "forward")
         .call("RegisterPeer", registration(&id))
         .ok();
 
-    // The key that signs tokens, with a SIGHUP on the way.
+    // Rotates the token signing key, using SIGHUP.
     let old_token = mesh.info().tokens.operate.clone();
     step("Accept both");
     step("Issue tokens anew");
@@ -455,7 +455,7 @@ fn everything_is_replaced_under_load_as_the_runbook_says() {
     load.no_failures();
     let done = load.stop();
     assert!(done >= 70, "only {done} rounds were under way");
-    // The context's token is of the old key.
+    // The context's token is signed with the old key.
     let reader = mesh.scratch().join("read.jwt");
     let token = "meshkit-node certs token --key jwt.key --mesh $MESH --subject reader --scope mesh.read --force --out";
     play(&mesh, &[format!("{token} {}", reader.display())]);
@@ -464,20 +464,20 @@ fn everything_is_replaced_under_load_as_the_runbook_says() {
 }
 
 #[test]
-fn half_a_file_changes_nothing_and_an_expired_certificate_nothing_either() {
+fn truncated_files_are_ignored_and_expired_certificates_are_refused() {
     let mesh = Mesh::start(rotating()).unwrap();
     issue_ops(&mesh);
     let node = leader(&mesh);
     let load = Load::start(vec![with_certificate(&mesh)]);
 
-    // Expired on an open connection.
+    // This certificate expires while its connection is open.
     let identity = short_lived(&mesh, "ca", Duration::from_secs(6));
     let brief = OVER_BOTH.map(|wire| open(&mesh, node, wire, &identity));
     for brief in &brief {
         assert_eq!(read(brief).unwrap(), (200, String::new()));
     }
 
-    // Half a bundle, half a key file, and none at all.
+    // A truncated CA bundle, a truncated key file, and a missing file.
     let (ca, pem) = (mesh.info().ca.clone(), bytes(mesh.info().ca.clone()));
     let (jwt, public) = (dev_file(&mesh, "jwt.pub"), bytes(dev_file(&mesh, "jwt.pub")));
     fs::write(&ca, &pem[..pem.len() / 2]).unwrap();
@@ -502,7 +502,7 @@ fn half_a_file_changes_nothing_and_an_expired_certificate_nothing_either() {
                 assert_eq!(answer, (401, "credential_expired".to_owned()));
                 true
             }
-            Err(closed) => panic!("closed instead of told: {closed}"),
+            Err(closed) => panic!("closed without a response: {closed}"),
         });
         refused.unwrap();
     }

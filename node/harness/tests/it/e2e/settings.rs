@@ -1,4 +1,4 @@
-//! SIGHUP: what is read again counts for the next request, on the connections that there are (X1).
+//! SIGHUP reloads the configuration. Changes apply to the next request, also on open connections (X1).
 
 use std::{fs, path::Path};
 
@@ -16,13 +16,13 @@ use super::{
     world::{SOON, tls},
 };
 
-/// A connection that is opened once; where it is lost, the test fails.
-enum Held {
+/// A connection that is opened once. The test fails if it is lost.
+enum OpenConnection {
     H1(http1::SendRequest<Empty<Bytes>>),
     H2(http2::SendRequest<Empty<Bytes>>),
 }
 
-impl Held {
+impl OpenConnection {
     fn open(at: &Caller) -> Self {
         runtime().block_on(async {
             if at.wire == Wire::H1 {
@@ -41,7 +41,7 @@ impl Held {
         })
     }
 
-    /// The status of a read by the bearer of a token.
+    /// Returns the HTTP status of a read with a bearer token.
     fn status(&mut self, address: &str, token: &str) -> u16 {
         let path = "/meshkit/peers";
         let request = |uri: String| {
@@ -68,7 +68,7 @@ impl Held {
 }
 
 #[test]
-fn keys_and_levels_are_read_again_without_dropping_a_connection() {
+fn keys_and_log_level_are_reloaded_without_dropping_a_connection() {
     let mut mesh = Mesh::start(Options {
         nodes: 1,
         ..Options::default()
@@ -78,8 +78,8 @@ fn keys_and_levels_are_read_again_without_dropping_a_connection() {
     let address = node.api.strip_prefix("https://").unwrap().to_owned();
     let old = mesh.info().tokens.read.clone();
     let (key, new) = second_issuer(&mesh);
-    let mut held: Vec<Held> = [Wire::H1, Wire::H2]
-        .map(|wire| Held::open(&Caller::new(&node.api, wire, tls(&mesh))))
+    let mut held: Vec<OpenConnection> = [Wire::H1, Wire::H2]
+        .map(|wire| OpenConnection::open(&Caller::new(&node.api, wire, tls(&mesh))))
         .into();
     let mut seen = |old_status: u16, new_status: u16| {
         for held in &mut held {
@@ -92,9 +92,9 @@ fn keys_and_levels_are_read_again_without_dropping_a_connection() {
     seen(200, 401);
     let at = Caller::new(&node.api, Wire::H1, tls(&mesh));
     misbehave(&at);
-    assert_eq!(debug_lines(&node.log), 0, "nothing is told at this level");
+    assert_eq!(debug_lines(&node.log), 0, "debug lines at the default level");
 
-    // One key goes, another comes, and more is told.
+    // Replaces the key and raises the log level.
     let good = fs::read_to_string(&node.config).unwrap();
     let mut config: toml::Table = good.parse().unwrap();
     set(&mut config, "auth", "key_files", vec![key].into());
@@ -102,27 +102,27 @@ fn keys_and_levels_are_read_again_without_dropping_a_connection() {
     reload(&mut mesh, &config.to_string(), "reloaded tls, auth and log");
     seen(401, 200);
     misbehave(&at);
-    wait_until(SOON, "more to be told", || debug_lines(&node.log) > 0).unwrap();
+    wait_until(SOON, "debug lines", || debug_lines(&node.log) > 0).unwrap();
 
-    // What cannot be used changes nothing, not even the half of it that could be.
+    // An invalid configuration changes nothing, not even its valid parts.
     let mut broken = config.clone();
     set(&mut broken, "log", "level", "loud".into());
-    set(&mut broken, "auth", "issuer", "somebody".into());
+    set(&mut broken, "auth", "issuer", "other-issuer".into());
     reload(&mut mesh, &broken.to_string(), "everything stays as it was");
     seen(401, 200);
     let before = debug_lines(&node.log);
     misbehave(&at);
-    let told = wait_until(SOON, "as much to be told as before", || debug_lines(&node.log) > before);
+    let told = wait_until(SOON, "further debug lines", || debug_lines(&node.log) > before);
     told.unwrap();
 
-    // A key that is not there leaves the keys that are.
+    // If a key file is missing, the node keeps its current keys.
     let mut absent = config.clone();
     let nowhere = mesh.scratch().join("nowhere.pub");
     set(&mut absent, "auth", "key_files", vec![nowhere.to_str().unwrap()].into());
     reload(&mut mesh, &absent.to_string(), "stays as it was");
     seen(401, 200);
 
-    // And back.
+    // Restores the original configuration.
     reload(&mut mesh, &good, "reloaded tls, auth and log");
     seen(200, 401);
     mesh.stop().unwrap();
@@ -135,7 +135,7 @@ fn set(config: &mut toml::Table, section: &str, key: &str, value: toml::Value) {
     section.as_table_mut().unwrap().insert(key.to_owned(), value);
 }
 
-/// Writes the configuration, sends SIGHUP, and waits until the node says what came of it.
+/// Writes the configuration, sends SIGHUP, and waits until the node logs the result.
 fn reload(mesh: &mut Mesh, config: &str, said: &str) {
     let node = mesh.node(1).unwrap().clone();
     let count = |log: &Path| fs::read_to_string(log).unwrap_or_default().matches(said).count();
@@ -146,14 +146,14 @@ fn reload(mesh: &mut Mesh, config: &str, said: &str) {
     told.unwrap_or_else(|error| panic!("{error}: {}", mesh.logs()));
 }
 
-/// Sends what is no HTTP: a matter for who looks closely, told at `debug`. Returns when the node has closed the connection.
+/// Sends invalid HTTP, which the node logs at `debug`. Returns once the node has closed the connection.
 fn misbehave(at: &Caller) {
     runtime().block_on(async {
         let mut stream = at.tls.connect(&at.address, b"http/1.1").await.unwrap();
         stream.write_all(b"\x00\x01 is no verb\r\n\r\n").await.unwrap();
         let mut rest = Vec::new();
         let closed = tokio::time::timeout(SOON, stream.read_to_end(&mut rest)).await;
-        closed.expect("the node closes what is no HTTP").ok();
+        closed.expect("the node closes the connection after invalid HTTP").ok();
     });
 }
 
@@ -162,7 +162,7 @@ fn debug_lines(log: &Path) -> usize {
     text.lines().filter(|line| line.contains("DEBUG")).count()
 }
 
-/// The public key of another issuer of the same name, and a token by it.
+/// Returns the public key of another issuer with the same name, and a token that it signed.
 fn second_issuer(mesh: &Mesh) -> (String, String) {
     let out = mesh.scratch().join("second");
     let file = |extension: &str| out.with_extension(extension).to_str().unwrap().to_owned();

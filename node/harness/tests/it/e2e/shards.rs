@@ -1,6 +1,5 @@
-//! Shards as operators and automation see them, over every wire: who may ask, lists and their order, pages of one revision,
-//! as-of reads down to the floor, history, differences, simulations, keys, moves that wait for peers, and what is refused
-//! (S1 to S5, S9 to S11).
+//! The shard API over every wire (S1 to S5, S9 to S11). Covers scopes, sorted lists, consistent pages, as-of reads,
+//! history, diffs, simulations, keys, moves and refusals.
 
 use std::collections::BTreeMap;
 
@@ -20,18 +19,18 @@ const WIRES: [Wire; 4] = [Wire::H2, Wire::Grpc, Wire::H3, Wire::GrpcH3];
 
 on_one_mesh! {
     stable_leader;
-    every_scope_may_what_it_may,
+    each_method_requires_its_scope,
     lists_are_the_same_over_every_wire_and_on_every_node,
     pages_show_one_revision_while_shards_change,
-    a_shard_is_read_as_it_was,
+    shard_can_be_read_at_an_earlier_revision,
     differences_and_simulations_change_nothing,
-    a_peer_that_weighs_more_takes_what_was_simulated,
+    heavier_peer_gets_the_simulated_shards,
     a_move_waits_for_its_peers,
-    what_is_wrong_is_refused_with_the_way_out,
-    shards_of_a_namespace_come_and_go,
+    invalid_requests_are_refused_with_a_hint,
+    namespace_is_created_reshaped_and_deleted,
 }
 
-/// Two peers in two zones and a namespace of their own, whole.
+/// Two peers in two zones, and an active namespace that uses only them.
 struct Placed {
     namespace: String,
     peers: [String; 2],
@@ -82,8 +81,8 @@ fn items(list: &Reply) -> Vec<Value> {
         .clone()
 }
 
-/// Each method by the holder of each scope: allowed from its own on, and by nobody else who is not the peer.
-fn every_scope_may_what_it_may(mesh: &Mesh) {
+/// Calls each method with each scope. It needs its own scope or a higher one, except that only peers may acknowledge.
+fn each_method_requires_its_scope(mesh: &Mesh) {
     let placed = Placed::on(mesh, 4);
     let calls = [
         ("ListNamespaces", json!({})),
@@ -195,7 +194,7 @@ fn lists_are_the_same_over_every_wire_and_on_every_node(mesh: &Mesh) {
             assert_eq!(by_owner[..owned.len()], owned);
         }
     }
-    // REST sends nothing where nothing has changed; other tests change what the revision is.
+    // REST returns 304 if nothing has changed. Retries, because other tests advance the revision.
     let path = format!("/meshkit/shards?namespace={namespace}");
     let not_sent = || {
         let first = caller(mesh, leader(mesh), Wire::H2, "read").get(&path).ok();
@@ -239,7 +238,7 @@ fn pages_show_one_revision_while_shards_change(mesh: &Mesh) {
     }
 }
 
-fn a_shard_is_read_as_it_was(mesh: &Mesh) {
+fn shard_can_be_read_at_an_earlier_revision(mesh: &Mesh) {
     let placed = Placed::on(mesh, 2);
     let at = admin(mesh);
     let first = at.call("GetShard", placed.shard(1)).ok();
@@ -295,7 +294,7 @@ fn differences_and_simulations_change_nothing(mesh: &Mesh) {
     assert_eq!(
         (moved.str("owner"), moved.str("status")),
         (to.as_str(), "ACTIVE"),
-        "nobody has to be waited for"
+        "peers without heartbeats are not waited for"
     );
     for node in mesh.ids() {
         for wire in WIRES {
@@ -318,19 +317,19 @@ fn differences_and_simulations_change_nothing(mesh: &Mesh) {
                 moved.abs_diff(30 - owned as u64) <= 1 && lost.json["rounds"].as_u64() >= Some(1),
                 "{lost:?}"
             );
-            let nobody = at
+            let without_peers = at
                 .call(
                     "SimulateShards",
                     json!({ "namespace": namespace, "without": [one, two] }),
                 )
                 .ok();
-            assert_eq!(nobody.json["unowned"], 30, "{nobody:?}");
-            let failed = nobody.json["guardrails"]
+            assert_eq!(without_peers.json["unowned"], 30, "{without_peers:?}");
+            let failed = without_peers.json["guardrails"]
                 .as_array()
                 .unwrap()
                 .iter()
                 .any(|rail| rail["passed"] == false);
-            assert!(failed, "{nobody:?}");
+            assert!(failed, "{without_peers:?}");
             for (scenario, field) in [
                 (
                     json!({ "namespace": namespace, "nodes": [{ "id": one }, { "id": one }] }),
@@ -340,7 +339,7 @@ fn differences_and_simulations_change_nothing(mesh: &Mesh) {
                     json!({ "namespace": namespace, "nodes": [{ "id": one, "weight": 0 }] }),
                     "weight",
                 ),
-                (json!({ "namespace": namespace, "without": ["nobody"] }), "without"),
+                (json!({ "namespace": namespace, "without": ["absent"] }), "without"),
             ] {
                 let refused = at.call("SimulateShards", scenario).refused("invalid_argument");
                 assert_eq!(refused.str("field"), field, "{refused:?}");
@@ -353,8 +352,8 @@ fn differences_and_simulations_change_nothing(mesh: &Mesh) {
     assert_eq!(items(&after)[1..], items(&before)[1..]);
 }
 
-/// S4: a weight is simulated, set, and its namespace reshaped: each shard is where the simulation has put it.
-fn a_peer_that_weighs_more_takes_what_was_simulated(mesh: &Mesh) {
+/// S4: simulates a weight, sets it, and reshapes the namespace. Each shard must end where the simulation put it.
+fn heavier_peer_gets_the_simulated_shards(mesh: &Mesh) {
     for wire in WIRES {
         let placed = Placed::on(mesh, 60);
         let at = caller(mesh, follower(mesh), wire, "admin").with("mesh-route", "forward");
@@ -398,7 +397,8 @@ fn a_peer_that_weighs_more_takes_what_was_simulated(mesh: &Mesh) {
     }
 }
 
-/// An exclusive move between two peers that are there: target ready, source stopped, switched. Only they may say so.
+/// An exclusive move between two live peers: the target prepares, the source stops, the owner switches. Only these
+/// peers may acknowledge.
 fn a_move_waits_for_its_peers(mesh: &Mesh) {
     let placed = Placed::on(mesh, 16);
     let peers = placed.peers.each_ref().map(String::as_str);
@@ -450,7 +450,7 @@ fn a_move_waits_for_its_peers(mesh: &Mesh) {
             moved.json["token"],
             json!({ "meshEpoch": 1, "shardEpoch": current + 1 })
         );
-        // And one that is taken back.
+        // Cancels a second move.
         let back = at.call("MoveShard", placed.with(shard, json!({ "to": source }))).ok();
         assert_eq!(back.str("status"), "MOVING");
         let stays = caller(mesh, leader(mesh), wire, "operate")
@@ -471,7 +471,7 @@ fn a_move_waits_for_its_peers(mesh: &Mesh) {
     wait_until(SOON, "the moves to be counted", counted).unwrap();
 }
 
-fn what_is_wrong_is_refused_with_the_way_out(mesh: &Mesh) {
+fn invalid_requests_are_refused_with_a_hint(mesh: &Mesh) {
     let placed = Placed::on(mesh, 4);
     let [one, two] = &placed.peers;
     let namespace = &placed.namespace;
@@ -485,12 +485,12 @@ fn what_is_wrong_is_refused_with_the_way_out(mesh: &Mesh) {
     };
     let of_one = owned(one);
     let cases = [
-        ("GetShard", json!({ "namespace": "nobody", "shard": 0 }), "not_found"),
+        ("GetShard", json!({ "namespace": "absent", "shard": 0 }), "not_found"),
         ("GetShard", placed.shard(4), "not_found"),
-        ("LocateShard", json!({ "namespace": "nobody", "key": "k" }), "not_found"),
+        ("LocateShard", json!({ "namespace": "absent", "key": "k" }), "not_found"),
         ("LocateShard", json!({ "namespace": namespace }), "invalid_argument"),
-        ("ListShards", json!({ "namespace": "nobody" }), "not_found"),
-        ("ListShards", json!({ "owner": "nobody" }), "not_found"),
+        ("ListShards", json!({ "namespace": "absent" }), "not_found"),
+        ("ListShards", json!({ "owner": "absent" }), "not_found"),
         ("ListShards", json!({ "cursor": "abc" }), "token_mismatch"),
         ("ListShards", json!({ "limit": 1001 }), "invalid_argument"),
         ("ListShards", json!({ "selector": "=" }), "invalid_argument"),
@@ -500,10 +500,10 @@ fn what_is_wrong_is_refused_with_the_way_out(mesh: &Mesh) {
             json!({ "fromRevision": 1_000_000_000_u64 }),
             "invalid_argument",
         ),
-        ("SimulateShards", json!({ "namespace": "nobody" }), "not_found"),
+        ("SimulateShards", json!({ "namespace": "absent" }), "not_found"),
         ("MoveShard", placed.with(of_one, json!({ "to": one })), "shard_there"),
         ("MoveShard", placed.with(of_one, json!({ "to": two })), "target_unfit"),
-        ("MoveShard", placed.with(of_one, json!({ "to": "nobody" })), "not_found"),
+        ("MoveShard", placed.with(of_one, json!({ "to": "absent" })), "not_found"),
         ("MoveShard", placed.with(9, json!({ "to": one })), "not_found"),
         (
             "CreateNamespace",
@@ -520,7 +520,7 @@ fn what_is_wrong_is_refused_with_the_way_out(mesh: &Mesh) {
             json!({ "id": namespace, "shards": 5 }),
             "shard_count_fixed",
         ),
-        ("ReshapeNamespace", json!({ "id": "nobody" }), "not_found"),
+        ("ReshapeNamespace", json!({ "id": "absent" }), "not_found"),
         ("DeleteNamespace", json!({ "id": namespace }), "namespace_in_use"),
         (
             "DeleteNamespace",
@@ -545,12 +545,12 @@ fn what_is_wrong_is_refused_with_the_way_out(mesh: &Mesh) {
     }
 }
 
-/// A namespace from its making to its end, at a follower that carries what it is asked; with its shape changed in between.
-fn shards_of_a_namespace_come_and_go(mesh: &Mesh) {
+/// Creates, reshapes and deletes a namespace through a forwarding follower.
+fn namespace_is_created_reshaped_and_deleted(mesh: &Mesh) {
     let placed = Placed::on(mesh, 60);
     let namespace = &placed.namespace;
     let at = caller(mesh, follower(mesh), Wire::Grpc, "admin").with("mesh-route", "forward");
-    // One of its two peers is not wanted any more, so that whatever that one owns goes to the other.
+    // The new selector excludes one of the two peers, so its shards move to the other.
     let narrower = format!("of={namespace},zone=a");
     let shape =
         |name: &str| json!({ name: namespace, "strategy": "RING", "selector": narrower, "movedPermilleMax": 1000 });

@@ -1,4 +1,4 @@
-//! One mesh for several tests of a module: starting one costs seconds.
+//! Shares one mesh between the tests of a module, because starting one takes seconds.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
@@ -15,14 +15,14 @@ pub struct Shared {
 
 struct State {
     mesh: Option<Arc<Mesh>>,
-    /// Tests that have not run yet. Where only some are run, the mesh dies with the test process.
+    /// Tests that have not run yet. If only some are run, the mesh dies with the test process.
     left: usize,
-    /// Starting it once failed; the other tests need not wait for that again.
+    /// The error of a failed start. Later tests fail with it at once.
     failed: Option<String>,
 }
 
 impl Shared {
-    /// For as many tests as there are.
+    /// Creates the state for this number of tests.
     pub const fn new(tests: usize, options: fn() -> Options) -> Self {
         Self {
             state: Mutex::new(State {
@@ -69,7 +69,7 @@ impl Shared {
         drop(mesh);
         state.left = state.left.saturating_sub(1);
         if state.left == 0 {
-            // Nobody else holds it, so this stops it.
+            // This is the last reference, so dropping it stops the mesh.
             state.mesh = None;
         }
     }

@@ -1,5 +1,5 @@
-//! Nodes that are stopped in good order while changes are under way: every change is answered, and no answer invites a
-//! client to send again what was applied.
+//! Graceful shutdown with changes in flight. Every change gets a response, and no response invites a client to resend
+//! an applied change.
 
 use std::{
     collections::BTreeMap,
@@ -26,7 +26,7 @@ use super::{
     world::{SOON, audit, caller, follower, leader, registration, tls, unique},
 };
 
-/// Changes at once, in each form.
+/// Concurrent changes per wire.
 const CHANGES: usize = 8;
 
 /// A caller of a node that forwards changes to the leader.
@@ -51,8 +51,8 @@ pub fn registered(mesh: &Mesh) -> BTreeMap<String, usize> {
     found
 }
 
-/// A mesh whose leader can be frozen for some seconds without another one being elected: the others would take the changes
-/// that the test holds up, or throw away those that it lets go on.
+/// Options under which the leader can be paused for some seconds without an election. A new leader would apply or
+/// discard the changes that the test holds up.
 pub fn patient() -> Options {
     let timeouts = [("MIN", "1500"), ("MAX", "2000")];
     let set = |(end, ms): (&str, &str)| (format!("MESHKIT_RAFT__ELECTION_TIMEOUT_{end}_MS"), ms.to_owned());
@@ -62,7 +62,7 @@ pub fn patient() -> Options {
     }
 }
 
-/// Stops a node while the leader is frozen; then lets the leader go on.
+/// Stops a node while the leader is paused, then resumes the leader.
 pub fn stop_before_leader_responds(mesh: &mut Mesh, led: u64, via: u64) {
     mesh.signal(via, Signal::TERM).unwrap();
     let to = address(mesh, via);
@@ -77,7 +77,7 @@ pub fn start_again(mesh: &mut Mesh, node: u64) {
 }
 
 #[test]
-fn a_follower_that_stops_answers_the_changes_that_it_carries() {
+fn stopping_follower_completes_the_changes_that_it_forwards() {
     let mut mesh = Mesh::start(patient()).unwrap();
     let mut all = Vec::new();
     for wire in Wire::ALL {
@@ -94,7 +94,7 @@ fn a_follower_that_stops_answers_the_changes_that_it_carries() {
             })
             .collect();
         let carries = || begun(&mesh, via) >= before + CHANGES as u64;
-        wait_until(SOON, "the changes to be carried on", carries).unwrap();
+        wait_until(SOON, "the changes to be forwarded", carries).unwrap();
         stop_before_leader_responds(&mut mesh, led, via);
         for change in changes {
             let answer = change.join().unwrap();
@@ -133,7 +133,7 @@ fn a_change_that_a_stopping_follower_cannot_finish_is_retryable_only_with_a_key(
         })
         .collect();
     let carries = || begun(&mesh, via) >= before + changes.len() as u64;
-    wait_until(SOON, "the changes to be carried on", carries).unwrap();
+    wait_until(SOON, "the changes to be forwarded", carries).unwrap();
     mesh.signal(via, Signal::TERM).unwrap();
     for (wire, keyed, sent) in changes {
         let answer = sent.join().unwrap();
@@ -142,7 +142,7 @@ fn a_change_that_a_stopping_follower_cannot_finish_is_retryable_only_with_a_key(
         assert_eq!(refused.json["retryable"] == true, keyed, "over {wire:?}: {refused:?}");
         assert!(refused.str("hint").contains("may have taken effect"), "{refused:?}");
         assert_eq!(refused.header("retry-after"), "", "{refused:?}");
-        // gRPC clients may be told to repeat `UNAVAILABLE` by themselves.
+        // gRPC clients may be configured to retry `UNAVAILABLE` automatically.
         let pushback = if keyed || wire.is_rest() { "" } else { "-1" };
         assert_eq!(refused.header("grpc-retry-pushback-ms"), pushback, "{refused:?}");
     }
@@ -151,9 +151,9 @@ fn a_change_that_a_stopping_follower_cannot_finish_is_retryable_only_with_a_key(
     mesh.stop().unwrap();
 }
 
-/// A client that has just connected may send its first request before it hears that the node stops.
+/// A client that has just connected may send its first request before it learns that the node is stopping.
 #[test]
-fn first_request_over_http2_is_answered_or_refused_in_good_order_while_node_stops() {
+fn first_http2_request_is_served_or_cleanly_refused_while_node_stops() {
     let mut mesh = Mesh::start(Options {
         nodes: 1,
         environment: vec![("MESHKIT_NODE__SHUTDOWN_TIMEOUT_MS".to_owned(), "300000".to_owned())],
@@ -177,7 +177,7 @@ fn first_request_over_http2_is_answered_or_refused_in_good_order_while_node_stop
         Err(error) => error.is_canceled() || format!("{error:?}").contains("GoAway"),
     };
     assert!(is_known, "{answer:?}");
-    // The other client says nothing, and is not waited for until the deadline.
+    // The other client stays silent. The node does not wait for it until the deadline.
     mesh.wait_ended(1, SOON).unwrap();
     mesh.stop().unwrap();
 }
@@ -186,9 +186,9 @@ fn first_request_over_http2_is_answered_or_refused_in_good_order_while_node_stop
 #[derive(Debug, PartialEq, Eq)]
 enum Known {
     Applied,
-    /// It never left, or the answer says that it can be sent again.
+    /// The request was never sent, or the response is retryable.
     NotApplied,
-    /// The answer says that it may have been applied.
+    /// The response states that the change may have been applied.
     Open(String),
     Lost(String),
 }
@@ -200,7 +200,7 @@ fn known(answer: Result<Reply, String>) -> Known {
         Ok(reply) if matches!(reply.code(), "unavailable" | "deadline_exceeded") => Known::Open(format!("{reply:?}")),
         Ok(reply) => Known::Lost(format!("{reply:?}")),
         Err(error) => {
-            // No connection, or HTTP's own way to say that a request was not looked at.
+            // The connection failed, or HTTP itself reports that the request was not processed.
             let unsent = [
                 "connecting:",
                 "TLS:",
@@ -209,7 +209,7 @@ fn known(answer: Result<Reply, String>) -> Known {
                 "operation was canceled",
                 "http2 error: connection error received: not a result of an error",
                 "the server takes no more requests",
-                "the request was broken off: H3_REQUEST_REJECTED",
+                "the request was aborted: H3_REQUEST_REJECTED",
             ];
             match unsent.iter().any(|begin| error.starts_with(begin)) {
                 true => Known::NotApplied,
@@ -219,16 +219,16 @@ fn known(answer: Result<Reply, String>) -> Known {
     }
 }
 
-/// Ends the load when it is dropped, also by a panic: the threads would be waited for for ever.
-struct Over<'a>(&'a AtomicBool);
+/// Stops the load when it is dropped. Without it, a panic would wait forever for the threads.
+struct StopOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for Over<'_> {
+impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
 }
 
-/// Registers peers at one node after the other, but for the one that is `away`, until it is `over`.
+/// Registers peers at each node in turn, except the one that is `away`, until `over` is set.
 fn register_until(
     over: &AtomicBool,
     away: &AtomicU64,
@@ -248,7 +248,7 @@ fn register_until(
     outcomes
 }
 
-/// Registers peers with the command line until it is `over`.
+/// Registers peers with the CLI until `over` is set.
 fn register_by_command(over: &AtomicBool, programs: &Programs, context: &Path) {
     while !over.load(Ordering::Relaxed) {
         let id = unique("typed");
@@ -264,7 +264,7 @@ fn register_by_command(over: &AtomicBool, programs: &Programs, context: &Path) {
 #[test]
 fn rolling_restart_under_load_loses_no_response_and_applies_nothing_twice() {
     let mut mesh = Mesh::start(Options::default()).unwrap();
-    // However many peers are registered until all nodes were restarted.
+    // Allows any number of registrations until all nodes are restarted.
     mesh.mesh(["config", "set", "limits.peers=1000000", "--yes"])
         .ok()
         .unwrap();
@@ -276,7 +276,7 @@ fn rolling_restart_under_load_loses_no_response_and_applies_nothing_twice() {
         };
         (wire, mesh.ids().into_iter().map(at).collect::<BTreeMap<u64, Caller>>())
     };
-    // Each form over connections of one request, and three times over connections that stay open.
+    // Each wire has one client that connects per request, and three that keep their connection.
     let clients: Vec<_> = Wire::ALL
         .into_iter()
         .flat_map(|wire| [false, true, true, true].map(|is_kept| at_all(wire, is_kept)))
@@ -284,7 +284,7 @@ fn rolling_restart_under_load_loses_no_response_and_applies_nothing_twice() {
     let (programs, context) = (Programs::find().unwrap(), mesh.context("admin"));
     let sdk = Load::start(&mesh);
     let outcomes: Vec<(String, Wire, Known)> = thread::scope(|scope| {
-        let (over, away, programs, context) = (Over(&over), &away, &programs, &context);
+        let (over, away, programs, context) = (StopOnDrop(&over), &away, &programs, &context);
         let (until, clients) = (over.0, clients.iter());
         let clients: Vec<_> = clients
             .map(|(wire, nodes)| scope.spawn(move || register_until(until, away, *wire, nodes)))
@@ -317,14 +317,14 @@ fn rolling_restart_under_load_loses_no_response_and_applies_nothing_twice() {
         };
         assert_eq!(times, wanted, "{id} over {wire:?} is {known:?} to its client");
     }
-    // Those of the SDK and of the command line are among them.
+    // This includes the writes of the SDK and the CLI.
     let twice = registered.iter().find(|(_, times)| **times != 1);
     assert_eq!(twice, None);
     mesh.stop().unwrap();
 }
 
 #[test]
-fn a_leader_that_stops_answers_its_own_changes() {
+fn stopping_leader_responds_to_its_own_changes() {
     let mut mesh = Mesh::start(patient()).unwrap();
     let led = leader(&mesh);
     let others: Vec<u64> = mesh.ids().into_iter().filter(|node| *node != led).collect();
@@ -366,7 +366,7 @@ fn a_leader_that_stops_answers_its_own_changes() {
         let fits = match &known {
             Known::Applied => times == 1,
             Known::NotApplied => times == 0,
-            // The others may have elected a leader that never got it.
+            // The others may have elected a leader that never received the change.
             Known::Open(_) => times <= 1,
             Known::Lost(_) => false,
         };

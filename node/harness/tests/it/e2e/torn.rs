@@ -1,8 +1,8 @@
 //! A power cut tears the record that was being written to the log: the node cuts it off and goes on. Damage to acknowledged
 //! entries stops the node.
 //!
-//! A killed process leaves all that it wrote. The test removes from the end of the write-ahead file the pages that a power
-//! cut would have taken while the last large record was being written.
+//! A killed process keeps all that it wrote. So the test simulates the power cut: it removes pages of the last large
+//! record from the write-ahead file.
 
 use std::{fs, path::PathBuf};
 
@@ -22,9 +22,9 @@ const VICTIM: u64 = 3;
 enum Tear {
     /// A page in its middle was never written.
     Page,
-    /// The page on which it begins.
+    /// Its first page was never written.
     FirstPage,
-    /// All pages from its middle on.
+    /// The pages from its middle on were never written.
     Rest,
     /// The file is too short.
     Cut,
@@ -43,7 +43,7 @@ impl Tear {
     }
 }
 
-/// Beginning and end of the last record of at least three pages.
+/// Returns the start and end of the last record of at least three pages.
 fn last_large(file: &[u8]) -> (usize, usize) {
     let (mut at, mut start, mut found) = (0, 0, None);
     while at + HEADER <= file.len() {
@@ -88,14 +88,15 @@ fn write_and_kill(mesh: &mut Mesh, round: usize) {
     mesh.kill(VICTIM).unwrap();
 }
 
-/// The victim's log lines after this length.
+/// Returns the victim's log output after `length` bytes.
 fn said_since(mesh: &Mesh, length: usize) -> String {
     fs::read_to_string(&mesh.node(VICTIM).unwrap().log).unwrap()[length..].to_owned()
 }
 
 #[test]
 fn torn_end_of_log_is_cut_off_and_damage_to_acknowledged_entries_stops_the_node() {
-    // The state must not be flushed: a power cut takes entries before they are applied, and this test does so afterwards.
+    // The state must not be flushed. A real power cut loses entries before they are applied, but this test removes them
+    // afterwards.
     let set = |name: &str, value: &str| (format!("MESHKIT_STORAGE__{name}"), value.to_owned());
     let mut mesh = Mesh::start(Options {
         nodes: 3,
@@ -128,7 +129,7 @@ fn torn_end_of_log_is_cut_off_and_damage_to_acknowledged_entries_stops_the_node(
         agreed(&mesh);
     }
 
-    // One byte of the last large record, which was acknowledged: with later records behind it, and as the very last.
+    // Damages one byte of an acknowledged large record: once with later records after it, and once as the last record.
     write_and_kill(&mut mesh, 9);
     let path = newest(&mesh);
     let whole = fs::read(&path).unwrap();

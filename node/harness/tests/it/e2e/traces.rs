@@ -1,5 +1,5 @@
-//! Traces (M7): one command is one trace, from the command line over the node that it asks and the leader to where its entry
-//! is applied, as a collector sees it.
+//! Traces (M7): a collector receives one trace per command. It spans the CLI, the contacted node, the leader, and the
+//! apply of the entry.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -27,7 +27,7 @@ use super::{
     world::{SOON, caller, follower, leader, registration, unique},
 };
 
-/// What is read of `opentelemetry.proto.collector.trace.v1.ExportTraceServiceRequest`.
+/// The fields of `opentelemetry.proto.collector.trace.v1.ExportTraceServiceRequest` that the test reads.
 #[derive(Clone, PartialEq, Message)]
 struct Export {
     #[prost(message, repeated, tag = "1")]
@@ -82,15 +82,15 @@ struct Span {
 
 /// A span, and the program and instance that made it.
 #[derive(Debug, Clone)]
-struct Seen {
+struct CollectedSpan {
     by: String,
     span: Span,
 }
 
-/// A collector that keeps what it is sent.
+/// An OTLP collector that stores the spans that it receives.
 struct Collector {
     endpoint: String,
-    seen: Arc<Mutex<Vec<Seen>>>,
+    seen: Arc<Mutex<Vec<CollectedSpan>>>,
     serving: JoinHandle<()>,
 }
 
@@ -106,7 +106,7 @@ impl Collector {
                 tokio::spawn(async move {
                     let service = service_fn(move |request| take(request, Arc::clone(&into)));
                     let http = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
-                    // Whoever leaves in the middle of it is of no concern here.
+                    // Connection errors do not matter here.
                     http.serve_connection(TokioIo::new(stream), service).await.ok();
                 });
             }
@@ -118,23 +118,27 @@ impl Collector {
         }
     }
 
-    fn spans(&self) -> Vec<Seen> {
+    fn spans(&self) -> Vec<CollectedSpan> {
         self.seen.lock().unwrap().clone()
     }
 
-    /// The spans of the trace that one is in, by what they are called, once `whole` says that all are there.
-    fn trace(&self, of: impl Fn(&Seen) -> bool, whole: impl Fn(&[Seen]) -> bool) -> Vec<Seen> {
+    /// Returns the trace of the span that matches `of`, once `whole` accepts it as complete.
+    fn trace(
+        &self,
+        of: impl Fn(&CollectedSpan) -> bool,
+        whole: impl Fn(&[CollectedSpan]) -> bool,
+    ) -> Vec<CollectedSpan> {
         let found = wait_for(SOON, "a whole trace", || {
             let spans = self.spans();
             let trace = spans.iter().find(|seen| of(seen))?.span.trace.clone();
-            let trace: Vec<Seen> = spans.into_iter().filter(|seen| seen.span.trace == trace).collect();
+            let trace: Vec<CollectedSpan> = spans.into_iter().filter(|seen| seen.span.trace == trace).collect();
             whole(&trace).then_some(trace)
         });
         found.unwrap_or_else(|error| panic!("{error}: {:#?}", self.spans()))
     }
 }
 
-/// An answer that is there already: its frames.
+/// A response body made of ready frames.
 struct Body(VecDeque<Frame<Bytes>>);
 
 impl hyper::body::Body for Body {
@@ -146,14 +150,17 @@ impl hyper::body::Body for Body {
     }
 }
 
-/// One call of `Export`, which is answered with an empty message.
-async fn take(request: Request<Incoming>, into: Arc<Mutex<Vec<Seen>>>) -> Result<Response<Body>, hyper::Error> {
+/// Handles one `Export` call, and responds with an empty message.
+async fn take(
+    request: Request<Incoming>,
+    into: Arc<Mutex<Vec<CollectedSpan>>>,
+) -> Result<Response<Body>, hyper::Error> {
     assert_eq!(
         request.uri().path(),
         "/opentelemetry.proto.collector.trace.v1.TraceService/Export"
     );
     let body = request.into_body().collect().await?.to_bytes();
-    // Behind a byte that says that it is not compressed, and four of length.
+    // Skips the compression flag and the four length bytes.
     let export = Export::decode(&body[5..]).unwrap();
     for resource in export.resources {
         let attributes = resource.resource.unwrap_or_default().attributes;
@@ -164,7 +171,7 @@ async fn take(request: Request<Incoming>, into: Arc<Mutex<Vec<Seen>>>) -> Result
         let instance = named.get("service.instance.id").map_or("", String::as_str);
         let by = format!("{} {instance}", named["service.name"]).trim().to_owned();
         let spans = resource.scopes.into_iter().flat_map(|scope| scope.spans);
-        let spans = spans.map(|span| Seen { by: by.clone(), span });
+        let spans = spans.map(|span| CollectedSpan { by: by.clone(), span });
         into.lock().unwrap().extend(spans);
     }
     let mut trailers = HeaderMap::new();
@@ -174,7 +181,7 @@ async fn take(request: Request<Incoming>, into: Arc<Mutex<Vec<Seen>>>) -> Result
     Ok(response.body(Body(frames.into())).unwrap())
 }
 
-fn one<'a>(trace: &'a [Seen], by: &str, name: &str) -> &'a Span {
+fn one<'a>(trace: &'a [CollectedSpan], by: &str, name: &str) -> &'a Span {
     let mut found = trace.iter().filter(|seen| seen.by == by && seen.span.name == name);
     let span = found.next().unwrap_or_else(|| panic!("no {name} by {by}: {trace:#?}"));
     assert!(found.next().is_none(), "two of {name} by {by}: {trace:#?}");
@@ -196,7 +203,7 @@ fn a_command_is_one_trace_down_to_where_it_is_applied() {
     let (leads, follows) = (leader(&mesh), follower(&mesh));
     let (leader, follower) = (format!("meshkit-node {leads}"), format!("meshkit-node {follows}"));
 
-    // The node that is asked sends the client on to the leader.
+    // The contacted follower redirects the client to the leader.
     let mut command = mesh.programs().command("mesh");
     command
         .args(["peers", "register", &unique("traced"), "--endpoint", "10.0.0.1:1"])
@@ -205,7 +212,7 @@ fn a_command_is_one_trace_down_to_where_it_is_applied() {
         .env("MESH_OTLP_ENDPOINT", &collector.endpoint);
     let done = command.output().unwrap();
     assert!(done.status.success(), "{done:?}");
-    let whole = |trace: &[Seen]| trace.len() >= 5;
+    let whole = |trace: &[CollectedSpan]| trace.len() >= 5;
     let trace = collector.trace(|seen| seen.by == "mesh", whole);
     let command = one(&trace, "mesh", "mesh peers register");
     assert!(command.parent.is_empty());
@@ -216,13 +223,13 @@ fn a_command_is_one_trace_down_to_where_it_is_applied() {
     assert_eq!(proposed.parent, led.id);
     assert_eq!(one(&trace, &leader, "apply").parent, proposed.id);
 
-    // A caller's own trace, carried on by the node that forwards.
+    // A forwarding node propagates the caller's trace context.
     let mut at = caller(&mesh, follows, Wire::H2, "admin");
     let given = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
     at.headers.insert("traceparent", HeaderValue::from_static(given));
     at.headers.insert("mesh-route", HeaderValue::from_static("forward"));
     at.call("RegisterPeer", registration(&unique("traced"))).ok();
-    let whole = |trace: &[Seen]| trace.len() >= 4;
+    let whole = |trace: &[CollectedSpan]| trace.len() >= 4;
     let trace = collector.trace(|seen| seen.span.trace.starts_with(&[0x0a, 0xf7, 0x65]), whole);
     let asked = one(&trace, &follower, "peers.register");
     assert_eq!(asked.parent, [0xb7, 0xad, 0x6b, 0x71, 0x69, 0x20, 0x33, 0x31]);
@@ -234,12 +241,12 @@ fn a_command_is_one_trace_down_to_where_it_is_applied() {
         (&led.id, &proposed.id)
     );
 
-    // A caller who does not want its trace kept.
+    // A caller's trace that is not sampled is not exported.
     let unwanted = "00-1af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-00";
     at.headers.insert("traceparent", HeaderValue::from_static(unwanted));
     at.call("RegisterPeer", registration(&unique("untraced"))).ok();
 
-    // A collector that is gone holds nobody up.
+    // An unreachable collector does not delay requests.
     collector.serving.abort();
     let started = std::time::Instant::now();
     at.headers.remove("traceparent");

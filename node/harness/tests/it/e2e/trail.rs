@@ -1,5 +1,5 @@
-//! The audit trail outside of the mesh (M6, M13): files on each node, exports that verify on their own, and what is
-//! followed on a terminal. And sessions of browsers on built programs (S9).
+//! The audit trail outside the mesh (M6, M13): files on each node, self-verifying exports, and `audit tail`. Also
+//! browser sessions on the built programs (S9).
 
 use std::{
     collections::BTreeSet,
@@ -17,7 +17,7 @@ use super::{
     world::{SOON, agreed, audit, caller, client, follower, leader, register, registration, wait},
 };
 
-/// The lines of a node's files, oldest first.
+/// Returns the lines of a node's audit files, oldest first.
 pub fn lines(directory: &Path) -> Vec<Value> {
     let mut files: Vec<PathBuf> = fs::read_dir(directory)
         .unwrap()
@@ -29,7 +29,7 @@ pub fn lines(directory: &Path) -> Vec<Value> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return lines(directory),
         text => text.unwrap(),
     };
-    // The last line may be on its way.
+    // The last line may be incomplete.
     let whole = text.rfind('\n').map_or("", |end| &text[..end]);
     whole.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
@@ -38,7 +38,7 @@ pub fn files_of(mesh: &Mesh, node: u64) -> PathBuf {
     mesh.node(node).unwrap().data.join("audit")
 }
 
-/// Revision and hash of every record that a node has written.
+/// Returns the revision and hash of every record that a node has written.
 fn written(mesh: &Mesh, node: u64) -> Vec<(u64, String)> {
     let lines = lines(&files_of(mesh, node));
     let records = lines.iter().filter(|line| line["kind"] == "record");
@@ -64,7 +64,7 @@ fn is_whole(mesh: &Mesh, node: u64) {
                 .collect(),
             written(mesh, node),
         );
-        // The mesh signs and notes things meanwhile.
+        // The mesh adds checkpoints and refusal records meanwhile.
         let (trail, written) = (&seen.0, &seen.1);
         (written.len() >= trail.len() && written[..trail.len()] == trail[..]).then_some(())
     });
@@ -81,7 +81,7 @@ fn each_node_keeps_the_trail_in_files_without_gap_or_repeat() {
     for node in mesh.ids() {
         is_whole(&mesh, node);
     }
-    // A refusal is there at once, on the node that refused, and nowhere else.
+    // A refusal is written at once, and only on the node that refused.
     let (leader, other) = (leader(&mesh), follower(&mesh));
     let refused = caller(&mesh, other, Wire::H2, "read").send("POST", "/meshkit/peers/f1:cordon", &json!({}));
     let id = refused.refused("scope_missing").str("requestId").to_owned();
@@ -97,7 +97,7 @@ fn each_node_keeps_the_trail_in_files_without_gap_or_repeat() {
         (&json!("peers.cordon"), &json!("peer/f1"), &json!("scope_missing"))
     );
     assert_eq!(noted(leader), None);
-    // What a killed node misses, and what it had not written yet, is caught up with.
+    // A killed node catches up on the records that it missed or had not written yet.
     for round in 0..2 {
         mesh.kill(other).unwrap();
         for n in 0..20 {
@@ -116,7 +116,7 @@ fn each_node_keeps_the_trail_in_files_without_gap_or_repeat() {
             .iter()
             .all(|line| line["kind"] != "gap" && line["kind"] != "fork")
     );
-    // Few small files are kept, and the newest records are in them.
+    // With low limits, the node keeps a few small files that hold the newest records.
     mesh.kill(other).unwrap();
     let small = [
         ("MESHKIT_AUDIT__FILE_BYTES_MAX", "4096".as_ref()),
@@ -204,7 +204,7 @@ fn an_export_verifies_without_the_mesh_and_tail_shows_the_same() {
     let trail = audit(&mesh);
     let records = exported["records"].as_u64().unwrap();
     assert!(records >= 11 && exported["lastRevision"].as_u64().unwrap() <= trail.last().unwrap().revision);
-    // Checked with a checkpoint that was kept elsewhere, by nodes that are not there any more.
+    // A checkpoint that is kept elsewhere verifies the export after the nodes are gone.
     let kept = mesh.scratch().join("kept.json");
     mesh.mesh(["audit", "verify", "--export", kept.to_str().unwrap()])
         .ok()
@@ -214,7 +214,7 @@ fn an_export_verifies_without_the_mesh_and_tail_shows_the_same() {
     mesh.mesh(["audit", "export", part.to_str().unwrap(), "--from", &from])
         .ok()
         .unwrap();
-    // Followed on a terminal, it is the same.
+    // `audit tail` prints the same records.
     let last_hash = format!(r#""hash":"{}""#, trail.last().unwrap().hash);
     let tail = Watching::start(&mesh, &["audit", "tail", "--all", "-o", "jsonl"]).wait_for_text(&last_hash);
     let messages = tail.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
@@ -249,7 +249,7 @@ fn an_export_verifies_without_the_mesh_and_tail_shows_the_same() {
     assert!(in_part["firstRevision"].as_u64().unwrap() >= 4);
     let text = fs::read_to_string(&file).unwrap();
     let forged = mesh.scratch().join("forged.jsonl");
-    // Another release words a rejection otherwise; its code stays.
+    // Another release may word a rejection differently, but its code stays.
     let rejected = "\"code\":\"already_exists\",\"detail\":\"";
     fs::write(&forged, text.replacen(rejected, &format!("{rejected}sorry: "), 1)).unwrap();
     let reworded = verify(&forged, &[]).ok().unwrap();
@@ -261,8 +261,8 @@ fn an_export_verifies_without_the_mesh_and_tail_shows_the_same() {
     );
     let other_code = rejected.replace("already_exists", "not_found");
     fs::write(&forged, text.replacen(rejected, &other_code, 1)).unwrap();
-    assert!(verify(&forged, &[]).stderr.contains("its `code` is not what"));
-    // One letter, anywhere.
+    assert!(verify(&forged, &[]).stderr.contains("its `code` differs from"));
+    // Verification detects a change of one letter.
     fs::write(&forged, text.replacen("\"peer/p7\"", "\"peer/p8\"", 1)).unwrap();
     let found = verify(&forged, &[]);
     assert_eq!(found.code, Some(1), "{found:?}");
@@ -273,7 +273,7 @@ fn an_export_verifies_without_the_mesh_and_tail_shows_the_same() {
 }
 
 #[test]
-fn a_browser_signs_in_at_one_node_and_is_known_at_all() {
+fn browser_session_from_one_node_works_on_all_nodes() {
     let mesh = Mesh::start(Options::default()).unwrap();
     let (leader, other) = (leader(&mesh), follower(&mesh));
     for wire in [Wire::H1, Wire::H2, Wire::H3] {
@@ -295,7 +295,7 @@ fn a_browser_signs_in_at_one_node_and_is_known_at_all() {
             .send("POST", "/meshkit/peers", &peer)
             .refused("invalid_argument");
         let knows = |node| browser(node).with("mesh-csrf-token", &csrf);
-        // The leader or not: a page follows no redirect to another host.
+        // A follower serves the request too, because a page cannot follow a redirect to another host.
         assert_eq!(knows(other).send("POST", "/meshkit/peers", &peer).ok().str("id"), id);
         let record = audit(&mesh)
             .into_iter()

@@ -1,5 +1,4 @@
-//! HTTP/3 on the client's side, with `mesh` and the SDK as they were built: where TCP is blocked, where UDP is, and where a
-//! node is killed under a call.
+//! HTTP/3 in the built `mesh` and the SDK: with TCP blocked, with UDP blocked, and with a node killed during a call.
 
 use std::{
     ffi::OsStr,
@@ -27,13 +26,13 @@ const AT_ONCE: Duration = Duration::from_millis(3_800);
 
 on_one_mesh! {
     stable_leader;
-    mesh_works_where_tcp_is_blocked,
-    blocked_udp_costs_little_and_is_told,
-    http3_alone_is_refused_with_a_way_out_where_there_is_none,
-    mesh_takes_its_leave,
+    mesh_works_if_tcp_is_blocked,
+    blocked_udp_costs_little_and_is_reported,
+    forced_http3_fails_with_a_hint_if_udp_is_blocked,
+    mesh_closes_its_connections_on_exit,
 }
 
-/// `mesh` as admin, at one address.
+/// Runs `mesh` as admin against one address.
 fn mesh_at(mesh: &Mesh, at: &str, transport: &str, arguments: &[&str]) -> Output {
     let context = mesh.context("admin");
     let environment = [
@@ -55,7 +54,7 @@ fn downgrades(mesh: &Mesh, node: u64, reason: &str) -> u64 {
     counted(mesh, node, &["meshkit_api_transport_downgrades_total{", &reason])
 }
 
-/// A way to a node for TCP; UDP to the same port is swallowed.
+/// A relay to a node that passes TCP, and drops UDP on the same port.
 struct TcpOnly {
     at: String,
     udp: UdpSocket,
@@ -93,7 +92,7 @@ impl TcpOnly {
         Self { at, udp }
     }
 
-    /// From how many ports UDP was tried so far.
+    /// Returns the number of source ports that have sent UDP so far.
     fn tries(&self) -> usize {
         let mut seen = std::collections::BTreeSet::new();
         let mut buffer = [0; 2_048];
@@ -104,7 +103,7 @@ impl TcpOnly {
     }
 }
 
-/// The SDK as admin at one address.
+/// Returns an SDK client for admin at one address.
 fn sdk(mesh: &Mesh, at: &str) -> api_client::Client {
     let flags = Flags {
         context: Some(mesh.context("admin")),
@@ -115,7 +114,7 @@ fn sdk(mesh: &Mesh, at: &str) -> api_client::Client {
     api_client::Client::new(&context).unwrap()
 }
 
-fn mesh_works_where_tcp_is_blocked(mesh: &Mesh) {
+fn mesh_works_if_tcp_is_blocked(mesh: &Mesh) {
     let node = leader(mesh);
     let way = UdpOnly::to(address(mesh, node));
     let at = format!("https://{}", way.address);
@@ -127,7 +126,7 @@ fn mesh_works_where_tcp_is_blocked(mesh: &Mesh) {
         assert!(run(&["peers", "list"]).stdout.contains(&id));
         run(&["peers", "drain", &id, "--yes", "--wait", "--reason", "over udp"]);
         let status = run(&["status", "-o", "wide"]).stdout;
-        assert!(status.contains("asked over") && status.contains("h3"), "{status}");
+        assert!(status.contains("transport") && status.contains("h3"), "{status}");
         let watch = ["peers", "list", "--watch", "--endpoints", &at, "--transport", transport];
         Watching::start(mesh, &watch).wait_for_text(&id);
         wait_until(SOON, "HTTP/3 to be counted", || {
@@ -143,12 +142,12 @@ fn mesh_works_where_tcp_is_blocked(mesh: &Mesh) {
     refused.expect_code(3).unwrap();
 }
 
-fn blocked_udp_costs_little_and_is_told(mesh: &Mesh) {
+fn blocked_udp_costs_little_and_is_reported(mesh: &Mesh) {
     let node = leader(mesh);
     let way = TcpOnly::to(mesh, node);
     let id = unique("over-tcp");
     register(mesh, &id);
-    // Within a process it is paid for once.
+    // A process pays for the fallback only once.
     let before = downgrades(mesh, node, "timeout");
     let client = sdk(mesh, &way.at);
     let get = || wait(client.get_peer(GetPeerRequest { id: id.clone() })).unwrap();
@@ -164,7 +163,7 @@ fn blocked_udp_costs_little_and_is_told(mesh: &Mesh) {
     }
     assert_eq!(way.tries(), 1);
     assert!(downgrades(mesh, node, "timeout") >= before + 6);
-    // What it costs is measured against the same without it; a busy machine may disturb one of them.
+    // Compares the time with and without the fallback. Takes the best of five, because the machine may be busy.
     let cheapest = (0..5)
         .map(|_| {
             let time = |transport| {
@@ -183,9 +182,9 @@ fn blocked_udp_costs_little_and_is_told(mesh: &Mesh) {
     );
     assert!(downgrades(mesh, node, "timeout") >= before + 11);
     let status = mesh_at(mesh, &way.at, "auto", &["status", "-o", "wide"]).ok().unwrap();
-    let why = "h2, because HTTP/3 could not be had: no answer over UDP";
+    let why = "h2, because HTTP/3 is unavailable: no response over UDP";
     assert!(status.stdout.contains(why), "{}", status.stdout);
-    // Scripts hear nothing of it, and a terminal one line.
+    // The fallback is silent for scripts, and prints one line on a terminal.
     assert_eq!(status.stderr, "");
     let said = on_a_terminal(mesh, &way.at, &["peers", "get", &id, "-o", "name"]);
     let lines: Vec<&str> = said.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
@@ -196,7 +195,7 @@ fn blocked_udp_costs_little_and_is_told(mesh: &Mesh) {
     );
 }
 
-/// What `mesh` writes where both its outputs are one terminal.
+/// Returns the output of `mesh` on a terminal.
 fn on_a_terminal(mesh: &Mesh, at: &str, arguments: &[&str]) -> String {
     let program = Programs::find().unwrap().path("mesh");
     let line = std::iter::once(program.to_str().unwrap()).chain(arguments.iter().copied());
@@ -210,20 +209,16 @@ fn on_a_terminal(mesh: &Mesh, at: &str, arguments: &[&str]) -> String {
     String::from_utf8_lossy(&out.stdout).into_owned()
 }
 
-fn http3_alone_is_refused_with_a_way_out_where_there_is_none(mesh: &Mesh) {
+fn forced_http3_fails_with_a_hint_if_udp_is_blocked(mesh: &Mesh) {
     let way = TcpOnly::to(mesh, follower(mesh));
     let refused = mesh_at(mesh, &way.at, "h3", &["peers", "list"]);
     let refused = refused.expect_code(3).unwrap();
-    assert!(refused.stderr.contains("no answer over UDP"), "{}", refused.stderr);
-    assert!(
-        refused.stderr.contains("with auto or h2 it goes over TCP"),
-        "{}",
-        refused.stderr
-    );
+    assert!(refused.stderr.contains("no response over UDP"), "{}", refused.stderr);
+    assert!(refused.stderr.contains("use auto or h2 for TCP"), "{}", refused.stderr);
     assert_eq!(refused.stdout, "");
 }
 
-fn mesh_takes_its_leave(mesh: &Mesh) {
+fn mesh_closes_its_connections_on_exit(mesh: &Mesh) {
     let node = follower(mesh);
     let at = mesh.node(node).unwrap().api.clone();
     let open = || counted(mesh, node, &["meshkit_api_connections "]);
@@ -231,12 +226,12 @@ fn mesh_takes_its_leave(mesh: &Mesh) {
     for _ in 0..20 {
         mesh_at(mesh, &at, "h3", &["peers", "list"]).ok().unwrap();
     }
-    // Far sooner than a node gives up on one that went without a word; other tests have a few of their own.
+    // The limit is far below the node's idle timeout. Other tests hold a few connections too.
     let left = || open() < before + 10;
     wait_until(Duration::from_secs(8), "the connections to be closed", left).unwrap();
 }
 
-/// A node that is killed while a mutation waits for it: the same key goes to another, and it is applied once.
+/// If a node is killed during a mutation, the SDK resends it to another node with the same key. It is applied once.
 #[test]
 fn a_node_killed_under_a_call_is_replaced_with_the_same_key() {
     let mut mesh = Mesh::start(Options::default()).unwrap();
@@ -254,7 +249,7 @@ fn a_node_killed_under_a_call_is_replaced_with_the_same_key() {
                     endpoints: vec!["127.0.0.1:9000".to_owned()],
                     ..RegisterPeerRequest::default()
                 };
-                // Spread over the kill.
+                // Spreads the writes around the kill.
                 let turn = u64::from(request.id.as_bytes().last().copied().unwrap_or_default() % 10);
                 tokio::time::sleep(Duration::from_millis(turn * 20)).await;
                 let options = CallOptions {
@@ -283,10 +278,10 @@ fn a_node_killed_under_a_call_is_replaced_with_the_same_key() {
     }
 }
 
-/// A node that is killed and at once there again: what its clients had with the process before is ended by the next one's
-/// first answer, not by seconds of silence.
+/// After a node is killed and restarted, its first response resets the clients' old connections. They do not wait for a
+/// timeout.
 #[test]
-fn who_was_connected_before_a_restart_is_told_at_once() {
+fn old_connections_are_reset_at_once_after_a_restart() {
     let mut mesh = Mesh::start(Options::default()).unwrap();
     let node = follower(&mesh);
     let client = builder(&mesh, "read").transport(Transport::H3).build().unwrap();
@@ -302,19 +297,19 @@ fn who_was_connected_before_a_restart_is_told_at_once() {
     mesh.restart(node).unwrap();
     mesh.wait_ready(node, SOON).unwrap();
 
-    // Something is sent on the old connection: the answer is a stateless reset.
+    // Data on the old connection gets a stateless reset.
     let asked = Instant::now();
     let closed = wait(async {
         if let Ok(mut stream) = connection.open_uni().await {
-            // Fails where the reset was there before.
-            let _ = stream.write_all(b"is anybody there?").await;
+            // Fails if the reset has already arrived.
+            let _ = stream.write_all(b"data after the restart").await;
         }
         tokio::time::timeout(SOON, connection.closed()).await
     });
     assert!(matches!(closed, Ok(quinn::ConnectionError::Reset)), "{closed:?}");
     assert!(asked.elapsed() < AT_ONCE, "told after {:?}", asked.elapsed());
 
-    // The SDK goes on by itself, on a new connection. An attempt that hears nothing takes 4 s.
+    // The SDK reconnects by itself. An attempt without a response would take 4 s.
     let asked = Instant::now();
     let answer = wait(client.call::<GetStatus>(GetStatusRequest {}, after)).expect("connected again");
     assert_eq!((answer.message.answered_by, answer.meta.transport), (node, "h3"));

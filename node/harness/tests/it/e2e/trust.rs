@@ -1,5 +1,5 @@
-//! Certificates of the mesh's authority whose holder is no member, or was given a later key: what they send is
-//! refused and counted, on the node-to-node port and for forwarded requests.
+//! Certificates from the mesh's CA whose holder is not a member, or whose key was replaced. Their messages are refused
+//! and counted, on the Raft port and for forwarded requests.
 
 use std::fs;
 
@@ -37,11 +37,11 @@ fn frame(id: u64, message: &impl Serialize, part: Option<Vec<u8>>) -> Vec<u8> {
     [length.to_be_bytes().to_vec(), frame].concat()
 }
 
-/// The variant of a message and its payload as text; none where the node closed.
-type Answer = Option<(u32, String)>;
+/// The variant of a message and its payload as text. `None` if the node closed the connection.
+type NodeResponse = Option<(u32, String)>;
 
-/// The first message that comes.
-async fn answer(from: &mut (impl AsyncReadExt + Unpin)) -> Answer {
+/// Reads the next message.
+async fn answer(from: &mut (impl AsyncReadExt + Unpin)) -> NodeResponse {
     let length = from.read_u32().await.ok()?;
     let mut body = vec![0; length as usize];
     from.read_exact(&mut body).await.ok()?;
@@ -57,7 +57,7 @@ const READ_INDEX: u32 = 9;
 const PROPOSE: u32 = 16;
 const NOT_PROPOSED: u32 = 18;
 
-/// Greets node `to` as node `from` with a certificate, says one thing, and answers what came to the greeting and to that.
+/// Greets node `to` as node `from` with a certificate, and sends one message. Returns the responses to both.
 fn say(
     mesh: &Mesh,
     (from, to): (u64, u64),
@@ -65,7 +65,7 @@ fn say(
     (cert, key): &Identity,
     message: &impl Serialize,
     part: Option<Vec<u8>>,
-) -> (Answer, Answer) {
+) -> (NodeResponse, NodeResponse) {
     let tls = Tls::new(&fs::read(&mesh.info().ca).unwrap(), Some((cert, key)));
     let raft = &mesh.node(to).unwrap().raft;
     let hello = (
@@ -93,7 +93,7 @@ fn say(
 /// A term that no mesh of a test reaches.
 const TERM: u64 = 200;
 
-/// Asks for a vote of a term that is far ahead, as a candidate that the leader itself asked to campaign.
+/// Builds a vote request for a far higher term, marked as a leadership transfer.
 fn vote(node: u64) -> impl Serialize {
     let asked = (TERM, node, false);
     (5_u32, false, asked, Some((TERM, 1_u64 << 40)), true)
@@ -119,7 +119,7 @@ fn forged(mesh: &Mesh, node: u64) -> u64 {
     counted(mesh, node, &["meshkit_api_forged_forwarding_headers_total"])
 }
 
-/// Sends a node a registration in the name of an admin, as a node that forwards it.
+/// Sends a registration in an admin's name, as a forwarding node would.
 fn forward(mesh: &Mesh, to: u64, (cert, key): &Identity) -> u16 {
     let claim = json!({
         "subject": "dev-admin", "scope": "mesh.admin", "proof": "jwt", "transport": "h2", "address": "127.0.0.1:1",
@@ -131,7 +131,7 @@ fn forward(mesh: &Mesh, to: u64, (cert, key): &Identity) -> u16 {
         .status
 }
 
-/// A certificate of a node that was never invited.
+/// The certificate of a node that was never invited is refused.
 fn strangers_are_refused(mesh: &Mesh) {
     let issue = "meshkit-node certs node --ca ca.crt --ca-key ca.key --mesh $MESH --cluster $CLUSTER --node 9 \
                  --host 127.0.0.1 --out node-9";
@@ -151,7 +151,7 @@ fn strangers_are_refused(mesh: &Mesh) {
             assert!(variant == REFUSED && text.contains("node 9 is not a member"), "{text}");
         }
         assert_eq!(refused(mesh, node, "not_a_member"), before + 3);
-        // An election of the members' own may have come between.
+        // The members may have held an election of their own meanwhile.
         assert!(term(node) < TERM, "the stranger's term was taken over");
         let before = forged(mesh, node);
         assert_eq!(forward(mesh, node, &nine), 401);
@@ -194,7 +194,7 @@ fn replaced_keys_are_refused(mesh: &Mesh) {
     assert_eq!(refused(mesh, leads, "old_key"), before + 1);
     assert_eq!(greet(&new).0, WELCOME);
 
-    // With the old key nothing is forwarded; with the new one not without the caller's credential.
+    // The old key cannot forward at all. The new key cannot forward without the caller's credential.
     let before = forged(mesh, leads);
     assert_eq!(forward(mesh, leads, &old), 401);
     assert_eq!(forged(mesh, leads), before + 1);
@@ -211,7 +211,7 @@ fn replaced_keys_are_refused(mesh: &Mesh) {
     let (variant, text) = told.unwrap();
     assert!(variant == NOT_PROPOSED && text.contains("clusters.promote"), "{text}");
 
-    // The node does not take the old files back: the others would refuse it.
+    // The node does not reload the old files, because the others would refuse it.
     put(&old);
     let log = || fs::read_to_string(&mesh.node(node).unwrap().log).unwrap();
     wait_until(SOON, "the warning", || {
@@ -222,7 +222,7 @@ fn replaced_keys_are_refused(mesh: &Mesh) {
     forwards(mesh, node);
 }
 
-/// A log entry that makes a cluster the active one, as if an admin had asked for it.
+/// Builds a log entry that promotes a cluster, as if an admin had requested it.
 fn in_the_name_of_an_admin() -> Vec<u8> {
     let promote = PromoteCluster {
         id: ClusterId::new("dev-1").unwrap(),
@@ -242,7 +242,7 @@ fn in_the_name_of_an_admin() -> Vec<u8> {
     )
 }
 
-/// Requests by way of a follower, with each kind of credential, act for their own callers.
+/// Requests that a follower forwards act for their own caller, with each kind of credential.
 fn forwards(mesh: &Mesh, by: u64) {
     let ops = "meshkit-node certs client --ca ca.crt --ca-key ca.key --mesh $MESH --name ops --out ops --force";
     play(mesh, &[ops.to_owned()]);

@@ -1,5 +1,5 @@
-//! Input as people type, paste, pipe and save it: values of settings, labels with signs of selectors in them, `-` for a file,
-//! joined certificates.
+//! Input as people type, paste, pipe and save it. Covers setting values, labels with selector syntax, `-` for a file,
+//! and concatenated certificates.
 
 use std::{
     fs,
@@ -21,7 +21,7 @@ fn mesh_of_one() -> Mesh {
     Mesh::start(options).unwrap()
 }
 
-/// `mesh` as admin, with `input` for standard input. Returns exit code, standard output and standard error.
+/// Runs `mesh` as admin with `input` as standard input. Returns exit code, standard output and standard error.
 fn piped(mesh: &Mesh, line: &str, input: &[u8]) -> (i32, Vec<u8>, String) {
     let mut command = mesh.programs().command("mesh");
     command.env("MESH_CONTEXT", mesh.context("admin")).args(line.split(' '));
@@ -32,7 +32,7 @@ fn run(mut command: Command, directory: &Path, input: &[u8]) -> (i32, Vec<u8>, S
     command.current_dir(directory).stdin(Stdio::piped());
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let (mut stdin, input) = (child.stdin.take().unwrap(), input.to_owned());
-    // A program that does not read it all is no failure of this test.
+    // The program need not read all of its input.
     let typing = std::thread::spawn(move || stdin.write_all(&input).ok());
     let done = child.wait_with_output().unwrap();
     typing.join().unwrap();
@@ -41,10 +41,10 @@ fn run(mut command: Command, directory: &Path, input: &[u8]) -> (i32, Vec<u8>, S
 }
 
 #[test]
-fn change_of_settings_says_what_values_mean_and_what_history_goes() {
+fn change_of_settings_shows_parsed_values_and_deleted_history() {
     let mesh = mesh_of_one();
     register(&mesh, "edge-1");
-    // Mesh time moves with commands: one after the other, until the first of them is older than 1.5 s.
+    // Only commands advance mesh time. Sends them until the first is older than 1.5 s.
     let dry_run = wait_for(SOON, "history older than 1.5 s", || {
         mesh.mesh(["peers", "label", "edge-1", "a=b"]).ok().unwrap();
         mesh.mesh(["peers", "label", "edge-1", "a=c"]).ok().unwrap();
@@ -55,7 +55,7 @@ fn change_of_settings_says_what_values_mean_and_what_history_goes() {
     assert!(dry_run.stdout.contains("retention.history = 1.5 s\n"), "{dry_run:?}");
     assert!(dry_run.stdout.contains("of history and audit (1 to "), "{dry_run:?}");
 
-    // Over the API: more members, and nothing that a program would have to confirm.
+    // The API returns additional fields, and needs no confirmation.
     let change = json!({ "settings": { "retention.history": 1500 }, "dryRun": true });
     let answer = admin(&mesh).send("PATCH", "/meshkit/config", &change).ok();
     let of = |answer: &serde_json::Value, name: &str| {
@@ -73,7 +73,7 @@ fn change_of_settings_says_what_values_mean_and_what_history_goes() {
     );
     assert!(loss["firstAt"].is_string() && loss["lastAt"].is_string(), "{answer:?}");
 
-    // A change that deletes nothing says nothing of it. Spellings of people work.
+    // A change that deletes nothing prints no warning. Common spellings of durations work.
     for (typed, meant) in [
         ("30d", "30 d"),
         ("1h30m", "1 h 30 min"),
@@ -100,11 +100,14 @@ fn change_of_settings_says_what_values_mean_and_what_history_goes() {
         .unwrap();
     assert!(refused.stderr.contains("such as 15m, 1h30m or 7d"), "{refused:?}");
 
-    // Without a terminal consent is a flag, for a rollback as well.
+    // Without a terminal, confirmation needs `--yes`, also for a rollback.
     let deletes = |arguments: &[&str]| {
         let refused = mesh.mesh(arguments).expect_code(6).unwrap();
         assert!(
-            refused.stderr.contains("retention.history = 1.5 s deletes ") && refused.stderr.contains("--yes"),
+            refused
+                .stderr
+                .contains("retention.history = 1.5 s permanently deletes ")
+                && refused.stderr.contains("--yes"),
             "{refused:?}"
         );
         let done = mesh.mesh(arguments.iter().chain(&["--yes"])).ok().unwrap();
@@ -123,7 +126,7 @@ fn change_of_settings_says_what_values_mean_and_what_history_goes() {
     let history = mesh.mesh(["config", "history", "-o", "json"]).ok().unwrap();
     assert!(history.stdout.contains(r#""afterText": "1.5 s""#), "{history:?}");
 
-    // The released command line goes on as it always did.
+    // The released CLI behaves as before.
     mesh.mesh(["config", "set", "--reset", "retention.history"])
         .ok()
         .unwrap();
@@ -157,7 +160,7 @@ fn label_with_a_comma_is_selected_alone() {
     assert_eq!(selected("team=\"web,db\""), "peer/edge-1\n");
     assert_eq!(selected("team in (\"web,db\",db)"), "peer/edge-1\npeer/edge-3\n");
     assert_eq!(selected("team=web,db"), "peer/edge-2\n", "two terms");
-    // Labels are shown as selectors take them.
+    // Labels are printed in selector syntax.
     let shown = mesh.mesh(["peers", "get", "edge-1"]).ok().unwrap();
     assert!(shown.stdout.contains("team=\"web,db\""), "{shown:?}");
     // A drain selects the peers that its dry run shows.
@@ -177,8 +180,8 @@ fn dash_is_standard_output_and_standard_input() {
     let mesh = mesh_of_one();
     register(&mesh, "edge-1");
     for (line, said, verify) in [
-        ("backup save -", "the backup is whole", "backup verify -"),
-        ("audit export -", "the export is whole", "audit verify --file -"),
+        ("backup save -", "the backup is complete", "backup verify -"),
+        ("audit export -", "the export is complete", "audit verify --file -"),
     ] {
         let (code, data, told) = piped(&mesh, line, b"");
         assert!(code == 0 && told.starts_with(said), "{line}: {told}");
@@ -195,7 +198,7 @@ fn dash_is_standard_output_and_standard_input() {
     assert!(code == 0 && told.contains("node/2 invited"), "{told}");
     assert_eq!(token.iter().filter(|byte| byte.is_ascii_whitespace()).count(), 1);
 
-    // If the reader is gone, the program ends without a word. The exit code says that the file is not whole.
+    // If the reader is gone, the program exits silently. The exit code shows that the file is incomplete.
     let mut command = mesh.programs().command("mesh");
     command
         .env("MESH_CONTEXT", mesh.context("admin"))
@@ -206,7 +209,7 @@ fn dash_is_standard_output_and_standard_input() {
     let done = child.wait_with_output().unwrap();
     assert!(done.status.code() == Some(141) && done.stderr.is_empty(), "{done:?}");
 
-    // Other pipes are written as they come, and read as often as it takes.
+    // Named pipes and process substitution work for output and for input.
     let mut shell = Command::new("bash");
     shell.env("MESH_CONTEXT", mesh.context("admin"));
     shell.env("mesh", mesh.programs().path("mesh"));
@@ -217,7 +220,7 @@ fn dash_is_standard_output_and_standard_input() {
     let (code, data, told) = run(shell, mesh.scratch(), b"");
     let data = String::from_utf8(data).unwrap();
     assert!(
-        code == 0 && data.contains("the export is whole") && data.contains("the audit trail holds"),
+        code == 0 && data.contains("the export is complete") && data.contains("the audit trail is valid"),
         "{told}"
     );
 
@@ -272,7 +275,7 @@ fn every_certificate_of_a_joined_file_counts_or_is_named() {
         assert!(issued.starts_with("-----BEGIN CERTIFICATE-----") && issued.ends_with("-----END PRIVATE KEY-----\n"));
         assert_eq!(told, "");
     }
-    // The second certificate is damaged: its line is named, and nothing is made.
+    // The second certificate is damaged. The error names its line, and nothing is issued.
     fs::write(
         at("both.crt"),
         format!("{old}{}", new.replace("END CERTIFICATE", "END CERT")),
@@ -283,7 +286,7 @@ fn every_certificate_of_a_joined_file_counts_or_is_named() {
     assert!(code == 2 && issued.is_empty(), "{told}");
     assert!(told.contains(&format!("both.crt: line {line}: ")), "{told}");
 
-    // Input and output by pipes: a token, by a key that is in no file.
+    // Signs a token with a key that is piped in.
     let (_, pair, _) = node("certs jwt-key --out -", b"");
     let key = String::from_utf8(pair).unwrap();
     let key = &key[key.find("-----BEGIN PRIVATE KEY").unwrap()..];

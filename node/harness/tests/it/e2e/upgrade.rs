@@ -1,6 +1,6 @@
-//! Rolling upgrades from the latest release (M5, X5): its nodes run beside today's, under load and with equal digests; its
-//! `mesh` drives today's nodes, and today's `mesh` its nodes. A downgrade works until `mesh upgrade finalize` and is refused
-//! after. The commands are those of the runbook.
+//! Rolling upgrades from the latest release, with the runbook's commands (M5, X5). Released and current nodes run
+//! together under load, with equal digests. Each `mesh` drives the other version's nodes. A downgrade works until `mesh
+//! upgrade finalize`, and is refused afterwards.
 
 use std::{
     ffi::OsStr,
@@ -34,7 +34,7 @@ use crate::released::includes;
 
 const RUNBOOK: &str = "../../docs/runbooks/upgrade-a-cluster.md";
 
-/// The version of the latest release, and the highest feature level that it can follow.
+/// The version of the latest release, and the highest feature level that it supports.
 const OLD: &str = "0.1.0";
 const OLD_LEVEL: u32 = 2;
 
@@ -46,7 +46,7 @@ const NEW_LEVEL: u32 = statemachine::FEATURE_LEVEL;
 const TODAY: &str = "meshkit-node";
 const MESH: &str = "mesh";
 
-/// The commands under each heading of the runbook, in order.
+/// Returns the commands under each heading of the runbook, in order.
 fn runbook() -> Vec<(String, Vec<String>)> {
     let text = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(RUNBOOK)).unwrap();
     let mut steps: Vec<(String, Vec<String>)> = Vec::new();
@@ -61,7 +61,7 @@ fn runbook() -> Vec<(String, Vec<String>)> {
     steps
 }
 
-/// The commands of one step.
+/// Returns the commands of one step.
 fn step(heading: &str) -> Vec<String> {
     let steps = runbook();
     let headings = ["Before you begin", "One node after the other", "Finalize"];
@@ -71,7 +71,7 @@ fn step(heading: &str) -> Vec<String> {
     commands
 }
 
-/// Types a command of the runbook as admin; `$n` is `node`.
+/// Runs a command of the runbook as admin, with `node` for `$n`.
 fn typed(mesh: &Mesh, node: u64, command: &str) -> Output {
     let programs = mesh.programs().path("mesh").parent().unwrap().to_owned();
     let path = std::env::join_paths([programs.as_path(), Path::new("/usr/bin"), Path::new("/bin")]).unwrap();
@@ -94,7 +94,7 @@ fn typed(mesh: &Mesh, node: u64, command: &str) -> Output {
     }
 }
 
-/// Stops a node in good order and starts it with another program, as `systemctl restart` does after the file was replaced.
+/// Stops a node gracefully and starts it with another program, like `systemctl restart` after a package upgrade.
 fn replaced(mesh: &mut Mesh, node: u64, program: &str) {
     stopped(mesh, node);
     mesh.restart_as(node, program).unwrap();
@@ -106,7 +106,7 @@ fn stopped(mesh: &mut Mesh, node: u64) {
     mesh.wait_ended(node, SOON).unwrap();
 }
 
-/// Starts a node with the released program, which has to end by itself with exit code 3 and say `why`. Returns its log.
+/// Starts a node with the released program, which must exit with code 3 and log `why`. Returns its log.
 fn refuses_to_run(mesh: &mut Mesh, node: u64, why: &str) -> String {
     let log = mesh.node(node).unwrap().log.clone();
     let before = fs::read_to_string(&log).unwrap().len();
@@ -116,12 +116,12 @@ fn refuses_to_run(mesh: &mut Mesh, node: u64, why: &str) -> String {
     assert_eq!(status.code(), Some(3), "{said}");
     assert!(
         said.contains(why) && said.contains(&format!("this program goes up to {OLD_LEVEL}")),
-        "it says not why: {said}"
+        "the reason is missing: {said}"
     );
     said
 }
 
-/// `mesh upgrade status`.
+/// Returns the output of `mesh upgrade status`.
 fn upgrade(mesh: &Mesh) -> Value {
     mesh.mesh(["upgrade", "status", "-o", "json"])
         .ok()
@@ -130,7 +130,7 @@ fn upgrade(mesh: &Mesh) -> Value {
         .unwrap()
 }
 
-/// Waits until the mesh says that its nodes run these versions, by number.
+/// Waits until the mesh reports these versions for its nodes, in order of id.
 fn run(mesh: &Mesh, versions: [&str; 3]) {
     let mut last = Value::Null;
     let told = wait_until(SOON, "the versions", || {
@@ -147,7 +147,7 @@ fn run(mesh: &Mesh, versions: [&str; 3]) {
     told.unwrap_or_else(|error| panic!("{error}: {last}"));
 }
 
-/// What came of `mesh upgrade finalize --yes`, which has to be refused with this code: its `detail`.
+/// Asserts that `mesh upgrade finalize --yes` is refused with `code`, and returns the `detail`.
 fn finalize_refused(mesh: &Mesh, code: &str, more: &[&str]) -> String {
     let line = ["upgrade", "finalize", "--yes", "-o", "json"];
     let output = mesh.mesh(line.iter().chain(more)).expect_code(6).unwrap();
@@ -156,7 +156,7 @@ fn finalize_refused(mesh: &Mesh, code: &str, more: &[&str]) -> String {
     problem["detail"].as_str().unwrap().to_owned()
 }
 
-/// The mesh is at the released level, and does everything that the released version can do, whichever `mesh` asks.
+/// At the released feature level, every released feature works with either `mesh`.
 fn works_as_released(mesh: &Mesh) {
     assert_eq!(upgrade(mesh)["featureLevel"], OLD_LEVEL);
     std::thread::scope(|both| {
@@ -164,13 +164,13 @@ fn works_as_released(mesh: &Mesh) {
             both.spawn(move || everyday(mesh, program));
         }
     });
-    // Nodes of either version carry requests to a leader of either.
+    // Nodes of either version forward requests to a leader of either version.
     let leads = leader(mesh);
     for node in mesh.ids().into_iter().filter(|node| *node != leads) {
         let forwarding = caller(mesh, node, Wire::H2, "operate").with("mesh-route", "forward");
         forwarding.call("RegisterPeer", registration(&unique("carried"))).ok();
     }
-    // Scripts read the JSON: today's has everything that the release's has.
+    // Scripts read the JSON, so today's output must contain all of the release's.
     for line in ["clusters get dev-1", "config list", "upgrade status"] {
         let json = |program| {
             let shown = mesh.run_as(program, "admin", line.split(' ').chain(["-o", "json"]));
@@ -181,7 +181,7 @@ fn works_as_released(mesh: &Mesh) {
     }
 }
 
-/// The verbs of an ordinary day, typed with one of the two `mesh`.
+/// Runs the everyday commands with one of the two `mesh` programs.
 fn everyday(mesh: &Mesh, program: &str) {
     let run = |line: &str| mesh.run_as(program, "admin", line.split(' ')).ok().unwrap();
     let json = |line: &str| run(&format!("{line} -o json")).json().unwrap();
@@ -216,7 +216,7 @@ fn everyday(mesh: &Mesh, program: &str) {
     for line in ["status", "operations list", "history show", "watch --snapshot --for 1s"] {
         run(line);
     }
-    // Trail, backup and export are read by the program that has just been sent them.
+    // Each program verifies the trail, the export and the backup that it received.
     run("audit verify");
     run(&format!("audit export {peer}.jsonl"));
     run(&format!("audit verify --file {peer}.jsonl"));
@@ -224,13 +224,13 @@ fn everyday(mesh: &Mesh, program: &str) {
     run(&format!("backup verify {peer}.backup"));
 }
 
-/// All nodes hold the same at one revision, seen while the load holds its breath.
+/// Pauses the load, and asserts that all nodes have the same state at one revision.
 fn same(mesh: &Mesh, load: &Load) {
     load.paused(|| agreed(mesh));
 }
 
-/// Callers that write and read what they wrote without end: of the SDK, and one that types the released `mesh`. None of
-/// their requests may fail.
+/// Callers that continuously write and read back: SDK clients, and one that runs the released `mesh`. No request may
+/// fail.
 struct Load {
     stop: Arc<AtomicBool>,
     gate: Arc<RwLock<()>>,
@@ -239,13 +239,13 @@ struct Load {
 }
 
 /// Sends a caller's requests.
-enum Means {
+enum Sender {
     Sdk(Client),
     ReleasedMesh { programs: Programs, context: PathBuf },
 }
 
-impl Means {
-    /// Between two rounds: a program takes more of the machine than a call does.
+impl Sender {
+    /// Returns the pause between two rounds. Running a program costs more than an SDK call.
     fn pause(&self) -> Duration {
         match self {
             Self::Sdk(_) => Duration::from_millis(20),
@@ -255,7 +255,7 @@ impl Means {
 }
 
 struct Working {
-    means: Means,
+    means: Sender,
     /// A peer that only this caller changes.
     own: String,
     done: AtomicU64,
@@ -270,11 +270,11 @@ impl Load {
                 let own = unique("loaded");
                 register(mesh, &own);
                 let means = match number {
-                    0 => Means::ReleasedMesh {
+                    0 => Sender::ReleasedMesh {
                         programs: mesh.programs().clone(),
                         context: mesh.context("operate"),
                     },
-                    _ => Means::Sdk(builder(mesh, "operate").timeout(SOON).build().unwrap()),
+                    _ => Sender::Sdk(builder(mesh, "operate").timeout(SOON).build().unwrap()),
                 };
                 Arc::new(Working {
                     means,
@@ -291,7 +291,7 @@ impl Load {
                     let open = gate.read().unwrap();
                     caller.work();
                     drop(open);
-                    // Steady, not as fast as the machine can: others use it too.
+                    // Paces the load, because other tests share the machine.
                     std::thread::sleep(caller.means.pause());
                 }
             })
@@ -305,13 +305,13 @@ impl Load {
         }
     }
 
-    /// Does something while no request is under way.
+    /// Runs `look` while no request is in flight.
     fn paused<T>(&self, look: impl FnOnce() -> T) -> T {
         let _closed = self.gate.write().unwrap();
         look()
     }
 
-    /// Waits until every caller has done so many rounds more, all of them well.
+    /// Waits until every caller has completed `rounds` more rounds without a failure.
     fn goes_on(&self, rounds: u64) {
         let before: Vec<_> = self.callers.iter().map(|c| c.done.load(Ordering::Relaxed)).collect();
         let moved = wait_until(4 * SOON, "the load goes on", || {
@@ -329,7 +329,7 @@ impl Load {
         }
     }
 
-    /// Ends it; answers how many rounds there were.
+    /// Stops the load, and returns the number of rounds.
     fn stop(mut self) -> u64 {
         self.stop.store(true, Ordering::Relaxed);
         for thread in self.threads.drain(..) {
@@ -345,18 +345,19 @@ impl Load {
 
 impl Drop for Load {
     fn drop(&mut self) {
-        // Where the test fails, the callers must not outlive it.
+        // The callers must not outlive a failed test.
         self.stop.store(true, Ordering::Relaxed);
     }
 }
 
 impl Working {
-    /// Writes, and reads what it wrote: nobody else writes there, so it has to be the last that was acknowledged.
+    /// Writes a label and reads it back. No other caller writes to this peer, so the read must return the last
+    /// acknowledged value.
     fn work(&self) {
         let round = self.done.load(Ordering::Relaxed) + 1;
         let done = match &self.means {
-            Means::Sdk(client) => wait(self.round(client, round)),
-            Means::ReleasedMesh { programs, context } => self.typed(programs, context, round),
+            Sender::Sdk(client) => wait(self.round(client, round)),
+            Sender::ReleasedMesh { programs, context } => self.typed(programs, context, round),
         };
         if let Err(failure) = done {
             self.failed.lock().unwrap().push(format!("round {round}: {failure}"));
@@ -407,7 +408,7 @@ impl Working {
     }
 }
 
-/// A node that was away when the level was raised, and for so long that it is sent everything at once.
+/// A node is down while the feature level is raised, for so long that it needs a snapshot.
 #[test]
 fn the_released_program_does_not_take_a_newer_snapshot() {
     let mut mesh = Mesh::start_as(short_logs(&[]), Programs::RELEASED_NODE).unwrap();
@@ -431,7 +432,7 @@ fn the_released_program_does_not_take_a_newer_snapshot() {
     }
     let said = refuses_to_run(&mut mesh, away, &format!("the mesh is at feature level {NEW_LEVEL}"));
     assert!(said.contains("a snapshot begins"), "it came from the log: {said}");
-    // What it had is unharmed: the newer program goes on from there.
+    // Its data is unharmed, and today's program continues from it.
     mesh.restart(away).unwrap();
     mesh.wait_ready(away, SOON).unwrap();
     agreed(&mesh);
@@ -439,7 +440,7 @@ fn the_released_program_does_not_take_a_newer_snapshot() {
 }
 
 #[test]
-fn a_rolling_upgrade_under_load_and_what_finalizing_means() {
+fn rolling_upgrade_works_under_load_and_finalizing_prevents_downgrade() {
     let mut mesh = Mesh::start_as(Options::default(), Programs::RELEASED_NODE).unwrap();
     for command in step("Before you begin") {
         typed(&mesh, 1, &command).ok().unwrap();
@@ -451,7 +452,7 @@ fn a_rolling_upgrade_under_load_and_what_finalizing_means() {
     joins_and_leaves(&mut mesh, &load, 4, TODAY);
 
     rolled(&mut mesh, &load);
-    taken_back_and_forth(&mut mesh, &load);
+    downgrade_and_upgrade_again(&mut mesh, &load);
     let away = finalized_without_one(&mut mesh, &load);
     the_released_program_stays_out(&mut mesh, &load, away);
 
@@ -463,7 +464,7 @@ fn a_rolling_upgrade_under_load_and_what_finalizing_means() {
     mesh.stop().unwrap();
 }
 
-/// A node is invited by leaders that run the other release, joins, votes, and is removed again.
+/// A node joins a cluster of the other release, becomes a voter, and is removed again.
 fn joins_and_leaves(mesh: &mut Mesh, load: &Load, node: u64, program: &str) {
     mesh.new_node(node).unwrap();
     let token = invite(mesh, node);
@@ -476,7 +477,7 @@ fn joins_and_leaves(mesh: &mut Mesh, load: &Load, node: u64, program: &str) {
     mesh.forget(node).unwrap();
 }
 
-/// One node after the other, the leader last, as the runbook says.
+/// Upgrades one node at a time by the runbook, the leader last.
 fn rolled(mesh: &mut Mesh, load: &Load) {
     let first = leader(mesh);
     let mut order: Vec<_> = mesh.ids().into_iter().filter(|node| *node != first).collect();
@@ -497,12 +498,12 @@ fn rolled(mesh: &mut Mesh, load: &Load) {
         run(mesh, versions);
         load.goes_on(5);
         same(mesh, load);
-        // With one newer node and with all of them: a second one makes no other mixture.
+        // Tests with one upgraded node and with all. Two upgraded nodes are not a new combination.
         if versions.iter().filter(|version| **version == NEW).count() != 2 {
             works_as_released(mesh);
         }
         if versions.contains(&OLD) {
-            // Rejected in the log: nodes of both versions hash the same words.
+            // The rejection is logged, so nodes of both versions must hash the same text.
             finalize_refused(mesh, "feature_level_unknown", &["--to", "1"]);
             let detail = finalize_refused(mesh, "upgrade_incomplete", &[]);
             for (node, version) in (1..).zip(versions) {
@@ -512,17 +513,17 @@ fn rolled(mesh: &mut Mesh, load: &Load) {
         }
         assert_eq!(upgrade(mesh)["blockers"] == json!([]), !versions.contains(&OLD));
     }
-    // Where nobody can be asked, nothing is raised.
+    // Without a terminal, finalizing needs `--yes`.
     let asks = mesh.mesh(["upgrade", "finalize"]).expect_code(6).unwrap();
     assert!(
-        asks.stderr.contains("no way back") && asks.stderr.contains("--yes"),
+        asks.stderr.contains("cannot be undone") && asks.stderr.contains("--yes"),
         "{asks:?}"
     );
     finalize_refused(mesh, "feature_level_unknown", &["--to", "9"]);
 }
 
-/// Before the upgrade is finalized, a node goes back to the released program, leads with it, and is upgraded again.
-fn taken_back_and_forth(mesh: &mut Mesh, load: &Load) {
+/// Before the upgrade is finalized, a node is downgraded, becomes the leader, and is upgraded again.
+fn downgrade_and_upgrade_again(mesh: &mut Mesh, load: &Load) {
     let back = follower(mesh);
     replaced(mesh, back, Programs::RELEASED_NODE);
     let mut versions = [NEW; 3];
@@ -548,14 +549,14 @@ fn taken_back_and_forth(mesh: &mut Mesh, load: &Load) {
     same(mesh, load);
 }
 
-/// Finalizes as the runbook says, while one node is down that has told that it could follow. Answers that node.
+/// Finalizes by the runbook while one node is down that has reported support for the new level. Returns that node.
 fn finalized_without_one(mesh: &mut Mesh, load: &Load) -> u64 {
     let away = follower(mesh);
     stopped(mesh, away);
     for command in step("Finalize") {
         let output = typed(mesh, 1, &command);
         if output.code == Some(6) && output.stderr.contains("--yes") {
-            assert!(output.stderr.contains("no way back"), "{output:?}");
+            assert!(output.stderr.contains("cannot be undone"), "{output:?}");
             assert_eq!(upgrade(mesh)["featureLevel"], OLD_LEVEL, "it was not confirmed");
             typed(mesh, 1, &format!("{command} --yes")).ok().unwrap();
         } else {
@@ -565,23 +566,23 @@ fn finalized_without_one(mesh: &mut Mesh, load: &Load) -> u64 {
     }
     let now = upgrade(mesh);
     assert_eq!(now["featureLevel"], NEW_LEVEL, "{now}");
-    // Asking again changes nothing.
+    // Finalizing again changes nothing.
     let again = mesh.mesh(["upgrade", "finalize", "--yes", "-o", "json"]).ok().unwrap();
     assert_eq!(again.json().unwrap()["featureLevel"], NEW_LEVEL);
     load.goes_on(5);
     away
 }
 
-/// The released program learns of the level from the others' log or from its own data, and ends.
+/// The released program finds the higher level in the replicated log or in its own data, and exits.
 fn the_released_program_stays_out(mesh: &mut Mesh, load: &Load, away: u64) {
-    // Its own data are of the level before; the others' log has the raise.
+    // This node's data has the old level. The raise arrives in the log.
     refuses_to_run(mesh, away, &format!("raised to feature level {NEW_LEVEL}"));
     load.goes_on(5);
     mesh.restart(away).unwrap();
     mesh.wait_ready(away, SOON).unwrap();
     same(mesh, load);
 
-    // Its own data are of the new level.
+    // This node's data has the new level.
     let other = mesh.ids().into_iter().find(|node| *node != away).unwrap();
     stopped(mesh, other);
     refuses_to_run(mesh, other, &format!("the mesh is at feature level {NEW_LEVEL}"));
@@ -595,7 +596,7 @@ fn the_released_program_stays_out(mesh: &mut Mesh, load: &Load, away: u64) {
 
 /// A test that needs the released programs never passes without them.
 #[test]
-fn the_released_programs_are_what_they_say() {
+fn released_programs_report_their_version() {
     let programs = Programs::find().unwrap();
     programs.released().unwrap();
     for (program, says) in [

@@ -32,15 +32,15 @@ mod rows;
 mod shards;
 mod world;
 
-/// Every verb, by both forms of the API over both versions of HTTP: success, each scope missing, stale ETag, replayed key,
-/// failed precondition and dry run, and what the trail has of each (M1, M2, M3, M5, M6, M7). What goes over HTTP/3 has no
-/// other way, and is counted as that.
+/// Runs every verb over REST and gRPC, on HTTP/2 and HTTP/3 (M1, M2, M3, M5, M6, M7). The cases are success, each
+/// missing scope, stale ETag, replayed key, failed precondition and dry run. Checks the audit record of each. HTTP/3
+/// calls have no TCP route, and must be counted as HTTP/3.
 #[test]
 fn every_verb_over_every_wire() {
-    // Long enough for a drain to be under way when it is looked at.
+    // Long enough for a drain to be still running when a case uses it.
     let mut mesh = Mesh::start(stable_leader_with_drains(Duration::from_secs(5))).unwrap();
     let full = follower(&mesh);
-    // More than any disk has.
+    // More than any disk has, so the node raises an alarm.
     let soft = [("MESHKIT_STORAGE__DISK_SOFT_BYTES", OsStr::new("1099511627776"))];
     mesh.kill(full).unwrap();
     mesh.restart_with(full, &soft).unwrap();
@@ -50,7 +50,7 @@ fn every_verb_over_every_wire() {
     }
     let settings = json!({
         "policy.peers_active_min": 1, "approvals.peers.drain_forced": "operator",
-        // Moves that are begun to be looked at stay under way.
+        // The moves that cases start stay in progress.
         "limits.moves": 10_000, "limits.moves_per_peer": 10_000,
         // The rows make all plans themselves.
         "rebalance.mode": "off", "rebalance.newcomers": "off",
@@ -65,23 +65,23 @@ fn every_verb_over_every_wire() {
 on_one_mesh! {
     || stable_leader_with_drains(Duration::from_secs(2));
     every_verb_at_the_leader,
-    every_verb_carried_by_a_follower,
+    every_verb_forwarded_by_a_follower,
     followers_name_the_leader_and_change_nothing,
     clients_follow_the_leader,
     every_read_on_every_node,
     a_dry_run_is_refused_as_the_commit_is,
     a_stale_etag_names_the_current_one,
-    a_retry_is_answered_as_the_first_was,
+    retry_gets_the_first_response,
     pages_show_one_revision_while_writes_go_on,
     the_older_prefix_serves_the_same,
     an_unchanged_record_is_not_sent_again,
     header_and_body_have_to_agree,
     a_long_poll_ends_with_the_operation,
     health_metrics_and_contract_are_served,
-    a_record_says_why_and_what_changed,
+    audit_record_has_reason_and_changes,
 }
 
-/// A success is the bare record, with ETag, revision and epoch beside it.
+/// Asserts that a success is the bare record, with ETag, revision and epoch in headers.
 #[track_caller]
 fn shaped(reply: Reply) -> Reply {
     let reply = reply.ok();
@@ -101,7 +101,7 @@ fn shaped(reply: Reply) -> Reply {
     reply
 }
 
-/// The life of a peer and of the operations on it, each verb once.
+/// Takes a peer and its operations through their lifecycle, with each verb once.
 fn life_of_a_peer(caller: &Caller, id: &str) {
     let call = |rpc: &str, more: Value| {
         let mut request = json!({ "id": id });
@@ -199,7 +199,7 @@ fn life_of_a_peer(caller: &Caller, id: &str) {
     caller.call("DeregisterPeer", json!({ "id": id })).refused("not_found");
 }
 
-/// Long polls an operation to its end.
+/// Long-polls an operation until it ends.
 fn follow(caller: &Caller, id: &str) -> Reply {
     let mut version = 0;
     for _ in 0..10 {
@@ -213,7 +213,7 @@ fn follow(caller: &Caller, id: &str) -> Reply {
     panic!("operation {id} does not end");
 }
 
-/// M1: each verb, at the leader, in all three forms at once.
+/// M1: runs each verb at the leader, over all wires in parallel.
 fn every_verb_at_the_leader(mesh: &Mesh) {
     let leader = leader(mesh);
     thread::scope(|scope| {
@@ -223,8 +223,8 @@ fn every_verb_at_the_leader(mesh: &Mesh) {
     });
 }
 
-/// X1: the same at a follower, which carries the requests to the leader.
-fn every_verb_carried_by_a_follower(mesh: &Mesh) {
+/// X1: runs each verb at a follower, which forwards the requests to the leader.
+fn every_verb_forwarded_by_a_follower(mesh: &Mesh) {
     let follower = follower(mesh);
     thread::scope(|scope| {
         for wire in Wire::ALL {
@@ -234,7 +234,7 @@ fn every_verb_carried_by_a_follower(mesh: &Mesh) {
     });
 }
 
-/// X1: without being asked to carry it, a follower says who leads, and nothing happens.
+/// X1: without forwarding, a follower names the leader and changes nothing.
 fn followers_name_the_leader_and_change_nothing(mesh: &Mesh) {
     let (leader, follower) = (leader(mesh), follower(mesh));
     let api = mesh.node(leader).unwrap().api.clone();
@@ -243,7 +243,7 @@ fn followers_name_the_leader_and_change_nothing(mesh: &Mesh) {
     let before = admin(mesh).call("GetPeer", json!({ "id": id })).ok();
     for wire in Wire::ALL {
         let at = caller(mesh, follower, wire, "admin");
-        // What only peers may do, the caller may not even ask for.
+        // An admin may not call the methods that need a peer's scope.
         let asked = |method: &&proto::methods::Method| method.mutation && method.scope != proto::methods::Scope::Peer;
         for method in proto::methods::all().iter().filter(asked) {
             let request = match method.name.as_str() {
@@ -294,14 +294,14 @@ fn clients_follow_the_leader(mesh: &Mesh) {
             assert!(answer.meta.attempts >= 2, "it was not redirected: {:?}", answer.meta);
         }
     }
-    // Told to stay, the SDK answers the redirect as the error that it is.
+    // With redirects turned off, the SDK returns the redirect as an error.
     let stay = CallOptions {
         stay: true,
         ..only(mesh, follower(mesh))
     };
     let sdk = builder(mesh, "admin").build().unwrap();
     let request = CordonPeerRequest {
-        id: "nobody".into(),
+        id: "absent".into(),
         ..Default::default()
     };
     let error = wait(sdk.call::<api_client::methods::CordonPeer>(request, stay)).unwrap_err();
@@ -309,7 +309,7 @@ fn clients_follow_the_leader(mesh: &Mesh) {
     assert_eq!(error.leader(), Some(mesh.node(leader(mesh)).unwrap().api.as_str()));
 }
 
-/// X1: followers serve reads, linearizable ones too: what was acknowledged at the leader is there at once.
+/// X1: followers serve reads, including linearizable ones. A write that the leader acknowledged is visible at once.
 fn every_read_on_every_node(mesh: &Mesh) {
     let id = unique("read");
     let made = admin(mesh).call("RegisterPeer", registration(&id)).ok();
@@ -349,7 +349,8 @@ fn every_read_on_every_node(mesh: &Mesh) {
                     );
                 }
             }
-            // Asked for its own view a node gives that; otherwise the leader's, which knows most, where it can be had.
+            // With local consistency, a node returns its own view. Otherwise it returns the leader's, if it can reach
+            // the leader.
             let own = at
                 .clone()
                 .with("mesh-consistency", "local")
@@ -416,7 +417,7 @@ fn request_for(rpc: &str, peer: &str) -> Value {
     }
 }
 
-/// M9: a dry run is the same code: the commit at the position that it names makes the same record.
+/// M9: a dry run uses the same code as the commit. A commit at the previewed revision produces the same record.
 #[test]
 fn a_dry_run_shows_what_the_commit_does() {
     let mesh = &start_with_slow_drains();
@@ -444,13 +445,13 @@ fn a_dry_run_shows_what_the_commit_does() {
     }
 }
 
-/// Previews a change and commits it at the position that the preview names, again where others were faster.
+/// Previews a change and commits it at the previewed revision. Retries if another write came first.
 fn dry_then_wet(at: &Caller, rpc: &str, request: Value) -> Reply {
     for _ in 0..50 {
         let dry = at.clone().with("mesh-dry-run", "true").call(rpc, request.clone()).ok();
         assert_eq!(dry.header("mesh-dry-run"), "true", "{dry:?}");
         let mut commit = request.clone();
-        // Only where the preview itself took no revision can this be accepted.
+        // This can succeed only if the preview itself took no revision.
         commit["ifRevision"] = dry.revision().into();
         let wet = at.call(rpc, commit);
         if wet.code() == "revision_mismatch" {
@@ -462,10 +463,10 @@ fn dry_then_wet(at: &Caller, rpc: &str, request: Value) -> Reply {
         assert_eq!(wet.header("mesh-dry-run"), "");
         return wet;
     }
-    panic!("{rpc}: others were always faster");
+    panic!("{rpc}: another write came first in every attempt");
 }
 
-/// A dry run that would be refused says so with the same code, and leaves no trace in the trail.
+/// A dry run is refused with the same code as the commit, and is not audited.
 fn a_dry_run_is_refused_as_the_commit_is(mesh: &Mesh) {
     let id = unique("dry-refused");
     let at = admin(mesh).with("mesh-dry-run", "true");
@@ -485,7 +486,7 @@ fn a_dry_run_is_refused_as_the_commit_is(mesh: &Mesh) {
     for (rpc, request, code) in cases {
         at.call(rpc, request).refused(code);
     }
-    // Over the body as well as by header.
+    // The body can request a dry run too.
     let dry = admin(mesh)
         .call(
             "RegisterPeer",
@@ -510,7 +511,8 @@ fn a_dry_run_is_refused_as_the_commit_is(mesh: &Mesh) {
     admin(mesh).call("GetPeer", json!({ "id": id })).refused("not_found");
 }
 
-/// M2: stale is a clear conflict that names the current ETag, in header and in body; `*` is any record.
+/// M2: a stale ETag is a conflict that names the current one, whether it is sent in a header or the body. `*` matches
+/// any record.
 fn a_stale_etag_names_the_current_one(mesh: &Mesh) {
     for wire in Wire::ALL {
         let id = unique("etag");
@@ -529,7 +531,7 @@ fn a_stale_etag_names_the_current_one(mesh: &Mesh) {
         let second = patch(first.etag(), "2").ok();
         let stale = patch(first.etag(), "3").refused("etag_mismatch");
         assert_eq!(stale.str("currentEtag"), second.etag(), "{stale:?}");
-        // One that was never issued, and one in the body.
+        // An ETag that was never issued, and one in the body.
         assert_eq!(
             patch("never-issued", "3").refused("etag_mismatch").str("currentEtag"),
             second.etag()
@@ -543,9 +545,9 @@ fn a_stale_etag_names_the_current_one(mesh: &Mesh) {
         assert_eq!(patch("*", "4").ok().json["version"], 3);
         at.clone()
             .with("if-match", "\"x\"")
-            .call("CordonPeer", json!({ "id": "nobody" }))
+            .call("CordonPeer", json!({ "id": "absent" }))
             .refused("etag_mismatch");
-        // Create only, and an ETag that outlives its record.
+        // Create-only requests, and the ETag of a deleted and recreated record.
         at.clone()
             .with("if-none-match", "*")
             .call("RegisterPeer", registration(&id))
@@ -560,9 +562,9 @@ fn a_stale_etag_names_the_current_one(mesh: &Mesh) {
     }
 }
 
-/// M2: a retry is answered as the first attempt was, wherever and in whatever form it is sent; another request under
-/// the same key is refused.
-fn a_retry_is_answered_as_the_first_was(mesh: &Mesh) {
+/// M2: a retry gets the first attempt's response, on any node and over any wire. A different request under the same key
+/// is refused.
+fn retry_gets_the_first_response(mesh: &Mesh) {
     let key = unique("key");
     let id = unique("retried");
     register(mesh, &id);
@@ -583,7 +585,7 @@ fn a_retry_is_answered_as_the_first_was(mesh: &Mesh) {
         assert_eq!(again.json, first.json);
         assert_eq!(again.etag(), first.etag());
     }
-    // As a field instead of a header: the same key.
+    // The key also works as a field of the request.
     let mut by_field = request.clone();
     by_field["idempotencyKey"] = key.as_str().into();
     assert_eq!(
@@ -596,7 +598,7 @@ fn a_retry_is_answered_as_the_first_was(mesh: &Mesh) {
     assert!(!reused.json["retryable"].as_bool().unwrap());
     at.call("CordonPeer", json!({ "id": id }))
         .refused("idempotency_key_reused");
-    // Keys are each principal's own.
+    // Keys are scoped per principal.
     let admin2 = caller(mesh, leader(mesh), Wire::H2, "admin2").with("idempotency-key", &key);
     assert_eq!(admin2.call("PatchPeer", request).ok().header("mesh-replayed"), "");
     let now = admin(mesh).call("GetPeer", json!({ "id": id })).ok();
@@ -604,18 +606,18 @@ fn a_retry_is_answered_as_the_first_was(mesh: &Mesh) {
         (&now.json["labels"]["n"], &now.json["version"]),
         (&json!("1"), &json!(4))
     );
-    // A rejection that no retry can change is stored too.
+    // A permanent rejection is stored too.
     let refused = admin(mesh).with("idempotency-key", &unique("key"));
     refused
-        .call("CordonPeer", json!({ "id": "nobody-at-all" }))
+        .call("CordonPeer", json!({ "id": "never-registered" }))
         .refused("not_found");
     let again = refused
-        .call("CordonPeer", json!({ "id": "nobody-at-all" }))
+        .call("CordonPeer", json!({ "id": "never-registered" }))
         .refused("not_found");
     assert_eq!(again.header("mesh-replayed"), "true", "{again:?}");
 }
 
-/// Lists page over one revision, on whichever node the next page is asked for, while writes go on.
+/// All pages of a list show one revision, on any node and during writes.
 fn pages_show_one_revision_while_writes_go_on(mesh: &Mesh) {
     let group = unique("paged");
     let ids: Vec<String> = (0..23).map(|n| format!("{group}-{n:02}")).collect();
@@ -688,7 +690,7 @@ fn read_pages(mesh: &Mesh, group: &str, ids: &[String]) {
             "more than were there at any one revision: {seen:?}"
         );
     }
-    // A cursor belongs to its filter, and is no text that anybody can make up.
+    // A cursor is bound to its filter, and a made-up cursor is refused.
     let at = caller(mesh, mesh.ids()[0], Wire::H2, "read");
     let first = at
         .call("ListPeers", json!({ "limit": 5, "selector": format!("group={group}") }))
@@ -727,7 +729,7 @@ fn the_older_prefix_serves_the_same(mesh: &Mesh) {
     assert_eq!(drained.str("status"), "DRAINING");
 }
 
-/// `If-None-Match` with the current ETag answers 304 without a body.
+/// `If-None-Match` with the current ETag returns 304 without a body.
 fn an_unchanged_record_is_not_sent_again(mesh: &Mesh) {
     let id = unique("unchanged");
     let made = admin(mesh).call("RegisterPeer", registration(&id)).ok();
@@ -744,7 +746,7 @@ fn an_unchanged_record_is_not_sent_again(mesh: &Mesh) {
     }
 }
 
-/// What header and body both say has to be the same.
+/// A value that is in both a header and the body must be equal in both.
 fn header_and_body_have_to_agree(mesh: &Mesh) {
     let id = unique("agree");
     let made = register(mesh, &id);
@@ -778,7 +780,7 @@ fn header_and_body_have_to_agree(mesh: &Mesh) {
     assert_eq!((record.reason.as_str(), record.ticket.as_str()), ("by header", "T-7"));
 }
 
-/// `GetOperation` with `waitVersion` answers when there is something new, and no later than asked.
+/// `GetOperation` with `waitVersion` returns on a newer version, or at its timeout.
 fn a_long_poll_ends_with_the_operation(mesh: &Mesh) {
     let id = unique("polled");
     register(mesh, &id);
@@ -799,7 +801,7 @@ fn a_long_poll_ends_with_the_operation(mesh: &Mesh) {
             }
         }
     });
-    // It has ended, so there is nothing to wait for.
+    // The operation has ended, so the poll returns at once.
     let start = std::time::Instant::now();
     let at = caller(mesh, follower(mesh), Wire::H2, "read");
     at.call(
@@ -815,16 +817,16 @@ fn a_long_poll_ends_with_the_operation(mesh: &Mesh) {
     .refused("invalid_argument");
 }
 
-/// Anonymous probes say only whether; metrics need `observe`; the contract is there as OpenAPI and by reflection.
+/// Anonymous probes return only a status. Metrics need `observe`. The contract is served as OpenAPI and by reflection.
 fn health_metrics_and_contract_are_served(mesh: &Mesh) {
     for node in mesh.ids() {
         // HTTP/2 goes first, because the metrics must show a request over it.
         for wire in [Wire::H2, Wire::H1] {
-            let nobody = Caller::new(&mesh.node(node).unwrap().api, wire, tls(mesh));
-            assert_eq!(nobody.get("/livez").status, 200);
-            assert_eq!(nobody.get("/readyz").status, 200);
-            nobody.get("/metrics").refused("unauthenticated");
-            nobody.get("/nowhere").refused("not_found");
+            let anonymous = Caller::new(&mesh.node(node).unwrap().api, wire, tls(mesh));
+            assert_eq!(anonymous.get("/livez").status, 200);
+            assert_eq!(anonymous.get("/readyz").status, 200);
+            anonymous.get("/metrics").refused("unauthenticated");
+            anonymous.get("/nowhere").refused("not_found");
             caller(mesh, node, wire, "read")
                 .get("/metrics")
                 .refused("scope_missing");
@@ -864,8 +866,8 @@ fn health_metrics_and_contract_are_served(mesh: &Mesh) {
     assert_eq!(put.header("allow"), "GET, HEAD, POST");
 }
 
-/// M6: a record says why, and what was before and after.
-fn a_record_says_why_and_what_changed(mesh: &Mesh) {
+/// M6: an audit record has the reason, and the record before and after the change.
+fn audit_record_has_reason_and_changes(mesh: &Mesh) {
     let id = unique("trail");
     let target = format!("peer/{id}");
     let at = admin(mesh);
@@ -914,7 +916,7 @@ fn a_record_says_why_and_what_changed(mesh: &Mesh) {
     );
     let sdk = builder(mesh, "operate").build().unwrap();
     let patch = PatchPeerRequest {
-        id: "nobody".into(),
+        id: "absent".into(),
         ..Default::default()
     };
     assert_eq!(wait(sdk.patch_peer(patch)).unwrap_err().code(), "not_found");

@@ -1,8 +1,7 @@
-//! What a watcher was told, held against the history (X3): no gap, no repeat, no turn, no torn revision, whatever became of
-//! the streams that told it; and what it holds in the end is what lists show.
+//! Checks a watcher's events against the history (X3): no gap, duplicate, reordering or torn revision, across all its
+//! streams. The watcher's final state must equal the lists.
 //!
-//! The checker is itself checked: [`History::finds_plants`] puts bugs into what a watcher was told, each of which has to be
-//! found.
+//! [`History::finds_plants`] tests the checker. It plants bugs in a watcher's events, and each must be found.
 
 use std::collections::BTreeMap;
 
@@ -15,10 +14,10 @@ use super::world::{audit, client, wait};
 pub type Record = v1::audit_record::Record;
 /// Kind and id of a record.
 pub type Key = (String, String);
-/// Records, as somebody holds them.
-pub type Held = BTreeMap<Key, Record>;
+/// A set of records by key.
+pub type RecordSet = BTreeMap<Key, Record>;
 
-/// What became of one record.
+/// The change of one record.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Change {
     pub key: Key,
@@ -26,7 +25,7 @@ pub struct Change {
     pub after: Option<Record>,
 }
 
-/// Everything of one revision that is about records of the contract.
+/// All changes of one revision to records of the contract.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Unit {
     pub revision: u64,
@@ -42,7 +41,7 @@ pub struct Unit {
 }
 
 impl Unit {
-    /// As the audit trail has it; none where no record of the contract was changed.
+    /// Converts an audit record. Returns `None` if it changed no record of the contract.
     fn of_audit(record: &AuditRecord) -> Option<Self> {
         let changes = record
             .changes
@@ -70,7 +69,7 @@ impl Unit {
         })
     }
 
-    /// As a watch of everything tells it.
+    /// Converts a unit of an unfiltered watch.
     pub fn of_watch(revision: u64, unit: &watch_message::Unit) -> Self {
         let changes = unit.changes.iter().map(|change| Change {
             key: (change.kind.clone(), change.id.clone()),
@@ -92,40 +91,40 @@ impl Unit {
     }
 }
 
-/// What a watcher was told, in the order in which it was.
+/// An event that a watcher received.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Told {
-    /// A stream was opened, which goes on behind this revision.
+pub enum WatchEvent {
+    /// A stream was opened, and continues after this revision.
     Begun(u64),
-    /// What there was at a revision, whole.
+    /// A complete snapshot at a revision.
     Snapshot(u64, Vec<Record>),
     Unit(Unit),
-    /// Everything up to here was told.
+    /// All changes up to this revision were delivered.
     Progress(u64),
     /// A stream was refused or ended with this code.
     Refused(String),
 }
 
-/// Refusals after which a watcher begins anew with a snapshot, since what comes next cannot be told.
+/// Refusals after which a watcher must restart with a snapshot, because the next changes are unavailable.
 const BEGIN_ANEW: [&str; 2] = ["compacted", "diverged"];
 
-/// The history of a mesh from its first revision on, as far as records of the contract go.
+/// The changes to records of the contract, from a mesh's first revision on.
 #[derive(Debug, Clone, Default)]
 pub struct History {
     units: BTreeMap<u64, Unit>,
-    /// The last revision that it knows of, also where that changed no record.
+    /// The last known revision, even if it changed no record.
     head: u64,
 }
 
 impl History {
-    /// As the audit trail tells it now.
+    /// Reads the history from the audit trail.
     pub fn read(mesh: &Mesh) -> Self {
         let mut history = Self::default();
         history.extend(mesh);
         history
     }
 
-    /// Adds what happened since, where not all of the history is kept any more.
+    /// Appends the newer revisions. Use it if the mesh may compact the older ones.
     pub fn extend(&mut self, mesh: &Mesh) {
         for record in audit(mesh) {
             assert!(
@@ -141,35 +140,35 @@ impl History {
         }
     }
 
-    /// All units after a revision.
+    /// Returns all units after a revision.
     fn after(&self, revision: u64) -> impl Iterator<Item = &Unit> {
         self.units.range(revision + 1..).map(|(_, unit)| unit)
     }
 
-    /// Whether anything was changed after a revision and up to another.
+    /// Returns true if any record changed after `after` and up to `upto`.
     fn changes(&self, after: u64, upto: u64) -> bool {
         self.units.range(after + 1..=upto).next().is_some()
     }
 
-    /// What there was at a revision.
-    pub fn at(&self, revision: u64) -> Held {
-        let mut held = Held::new();
+    /// Returns the records at a revision.
+    pub fn at(&self, revision: u64) -> RecordSet {
+        let mut held = RecordSet::new();
         for (_, unit) in self.units.range(..=revision) {
             apply(&mut held, unit).unwrap_or_else(|error| panic!("the history contradicts itself: {error}"));
         }
         held
     }
 
-    /// Holds what a watcher was told against the history up to a revision. Answers what it holds then.
+    /// Checks a watcher's events against the history up to a revision. Returns the watcher's records at that revision.
     ///
     /// # Errors
-    /// The first thing that is wrong.
-    pub fn check(&self, told: &[Told], upto: u64) -> Result<Held, String> {
+    /// Describes the first mismatch.
+    pub fn check(&self, told: &[WatchEvent], upto: u64) -> Result<RecordSet, String> {
         self.until(upto).whole(until(told, upto))
     }
 
-    /// Every bug that can be planted in what this watcher was told has to be found.
-    pub fn finds_plants(&self, told: &[Told], upto: u64) {
+    /// Plants each kind of bug in a watcher's events, and asserts that the checker finds it.
+    pub fn finds_plants(&self, told: &[WatchEvent], upto: u64) {
         let history = self.until(upto);
         for (words, planted) in plants(until(told, upto)) {
             let found = history.whole(&planted).expect_err(words);
@@ -188,37 +187,39 @@ impl History {
         }
     }
 
-    /// Whether a watcher was told all of it, from where it began.
-    fn whole(&self, told: &[Told]) -> Result<Held, String> {
+    /// Checks that a watcher received the whole history from its starting point.
+    fn whole(&self, told: &[WatchEvent]) -> Result<RecordSet, String> {
         let mut reader = Reader {
             history: self,
             at: None,
             refused: false,
-            held: Held::new(),
+            held: RecordSet::new(),
         };
         for message in told {
             reader.take(message)?;
         }
-        let at = reader.at.ok_or("nothing was told")?;
+        let at = reader.at.ok_or("nothing was delivered")?;
         match self.after(at).next() {
-            Some(unit) => Err(format!("revision {} was never told", unit.revision)),
+            Some(unit) => Err(format!("revision {} was never delivered", unit.revision)),
             None => Ok(reader.held),
         }
     }
 }
 
-/// What was told before anything of a later revision was.
-fn until(told: &[Told], upto: u64) -> &[Told] {
-    let beyond = |message: &Told| match message {
-        Told::Unit(unit) => unit.revision > upto,
-        Told::Begun(revision) | Told::Snapshot(revision, _) | Told::Progress(revision) => *revision > upto,
-        Told::Refused(_) => false,
+/// Returns the events before the first one of a revision after `upto`.
+fn until(told: &[WatchEvent], upto: u64) -> &[WatchEvent] {
+    let beyond = |message: &WatchEvent| match message {
+        WatchEvent::Unit(unit) => unit.revision > upto,
+        WatchEvent::Begun(revision) | WatchEvent::Snapshot(revision, _) | WatchEvent::Progress(revision) => {
+            *revision > upto
+        }
+        WatchEvent::Refused(_) => false,
     };
     &told[..told.iter().position(beyond).unwrap_or(told.len())]
 }
 
-/// Puts what happened at a revision to what somebody holds.
-fn apply(held: &mut Held, unit: &Unit) -> Result<(), String> {
+/// Applies a revision's changes to a set of records.
+fn apply(held: &mut RecordSet, unit: &Unit) -> Result<(), String> {
     for change in &unit.changes {
         let before = match &change.after {
             Some(after) => held.insert(change.key.clone(), after.clone()),
@@ -234,22 +235,22 @@ fn apply(held: &mut Held, unit: &Unit) -> Result<(), String> {
     Ok(())
 }
 
-/// Goes through what a watcher was told.
+/// Replays a watcher's events.
 struct Reader<'h> {
     history: &'h History,
-    /// Everything up to here was told; none before it began, and where it has to begin anew.
+    /// All changes up to this revision were delivered. `None` before the start, and if the watcher must restart.
     at: Option<u64>,
-    /// Whether the last stream ended with a refusal, whose token may be ahead of the last message: nothing was to be told
-    /// in between.
+    /// True if the last stream ended with a refusal. Its token may be ahead of the last message if nothing changed in
+    /// between.
     refused: bool,
-    held: Held,
+    held: RecordSet,
 }
 
 impl Reader<'_> {
-    fn take(&mut self, message: &Told) -> Result<(), String> {
-        let refused = std::mem::replace(&mut self.refused, matches!(message, Told::Refused(_)));
+    fn take(&mut self, message: &WatchEvent) -> Result<(), String> {
+        let refused = std::mem::replace(&mut self.refused, matches!(message, WatchEvent::Refused(_)));
         match message {
-            Told::Begun(revision) => match self.at {
+            WatchEvent::Begun(revision) => match self.at {
                 None => {
                     self.at = Some(*revision);
                     self.held = self.history.at(*revision);
@@ -260,12 +261,12 @@ impl Reader<'_> {
                     self.at = Some(*revision);
                     Ok(())
                 }
-                Some(at) => Err(format!("told up to {at}, it goes on behind {revision}")),
+                Some(at) => Err(format!("delivered up to {at}, but it resumes from {revision}")),
             },
-            Told::Snapshot(revision, records) => self.snapshot(*revision, records),
-            Told::Unit(unit) => self.unit(unit),
-            Told::Progress(revision) => self.progress(*revision),
-            Told::Refused(code) => {
+            WatchEvent::Snapshot(revision, records) => self.snapshot(*revision, records),
+            WatchEvent::Unit(unit) => self.unit(unit),
+            WatchEvent::Progress(revision) => self.progress(*revision),
+            WatchEvent::Refused(code) => {
                 if BEGIN_ANEW.contains(&code.as_str()) {
                     self.at = None;
                 }
@@ -282,7 +283,7 @@ impl Reader<'_> {
         if self.begun("a snapshot")? != revision {
             return Err(format!("a snapshot of {revision}, where the watch begins elsewhere"));
         }
-        let mut shown = Held::new();
+        let mut shown = RecordSet::new();
         for record in records {
             if shown.insert(key(record), record.clone()).is_some() {
                 return Err(format!("the snapshot has {:?} twice", key(record)));
@@ -358,15 +359,15 @@ fn key(record: &Record) -> Key {
 /// The id of the one record that holds the settings.
 const CONFIG: &str = "mesh";
 
-/// Every list of the mesh, each with the revision that it shows, and which kind it is of.
-pub fn lists(mesh: &Mesh) -> Vec<(&'static str, u64, Held)> {
+/// Returns the kind, revision and records of every list of the mesh.
+pub fn lists(mesh: &Mesh) -> Vec<(&'static str, u64, RecordSet)> {
     use v1::audit_record::record::Record;
     let sdk = client(mesh, "read");
     let held = |records: Vec<Record>| {
         let records = records
             .into_iter()
             .map(|record| v1::audit_record::Record { record: Some(record) });
-        records.map(|record| (key(&record), record)).collect::<Held>()
+        records.map(|record| (key(&record), record)).collect::<RecordSet>()
     };
     macro_rules! list {
         ($kind:literal, $list:ident, $request:ident, $record:path) => {{
@@ -399,13 +400,13 @@ pub fn lists(mesh: &Mesh) -> Vec<(&'static str, u64, Held)> {
     ]
 }
 
-/// A bug of a kind, put into what a watcher was told, and a word of what the checker has to say of it.
-fn plants(told: &[Told]) -> Vec<(&'static str, Vec<Told>)> {
+/// Returns copies of a watcher's events with one planted bug each, and a phrase that the checker must report for it.
+fn plants(told: &[WatchEvent]) -> Vec<(&'static str, Vec<WatchEvent>)> {
     let units: Vec<usize> = (0..told.len())
-        .filter(|at| matches!(told[*at], Told::Unit(_)))
+        .filter(|at| matches!(told[*at], WatchEvent::Unit(_)))
         .collect();
     let torn = units.iter().copied().find(|at| match &told[*at] {
-        Told::Unit(unit) => unit.changes.len() > 1,
+        WatchEvent::Unit(unit) => unit.changes.len() > 1,
         _ => false,
     });
     let (middle, torn) = (
@@ -414,34 +415,34 @@ fn plants(told: &[Told]) -> Vec<(&'static str, Vec<Told>)> {
     );
     let (after, last) = (units[units.len() / 2 + 1], *units.last().unwrap());
     let revision = |at: usize| match &told[at] {
-        Told::Unit(unit) => unit.revision,
+        WatchEvent::Unit(unit) => unit.revision,
         other => panic!("{other:?} is no unit"),
     };
-    let with = |edit: &dyn Fn(&mut Vec<Told>)| {
+    let with = |edit: &dyn Fn(&mut Vec<WatchEvent>)| {
         let mut planted = told.to_vec();
         edit(&mut planted);
         planted
     };
     let change = |at: usize, edit: &dyn Fn(&mut Unit)| {
         with(&|told| {
-            if let Told::Unit(unit) = &mut told[at] {
+            if let WatchEvent::Unit(unit) = &mut told[at] {
                 edit(unit);
             }
         })
     };
     let skipped = revision(after);
     let again = match &told[last] {
-        Told::Unit(unit) => Told::Unit(Unit {
+        WatchEvent::Unit(unit) => WatchEvent::Unit(Unit {
             revision: unit.revision + 1_000_000,
             ..unit.clone()
         }),
         other => other.clone(),
     };
-    // What comes next gives it away: another revision, progress, or a stream that goes on elsewhere.
-    let gap = "is missing before|overtook|goes on behind";
+    // The next event reveals the gap: another revision, progress, or a stream that resumes elsewhere.
+    let gap = "is missing before|overtook|resumes from";
     vec![
         (gap, with(&|told| drop(told.remove(middle)))),
-        ("was never told", with(&|told| told.truncate(last))),
+        ("was never delivered", with(&|told| told.truncate(last))),
         (" after ", with(&|told| told.insert(middle + 1, told[middle].clone()))),
         (gap, with(&|told| told.swap(middle, after))),
         ("is torn", change(torn, &|unit| drop(unit.changes.pop()))),
@@ -452,18 +453,21 @@ fn plants(told: &[Told]) -> Vec<(&'static str, Vec<Told>)> {
         ),
         ("is not what happened", change(torn, &|unit| unit.changes.swap(0, 1))),
         ("never happened", with(&|told| told.push(again.clone()))),
-        ("overtook", with(&|told| told.insert(middle, Told::Progress(skipped)))),
         (
-            "goes on behind",
-            with(&|told| told.insert(middle, Told::Begun(skipped))),
+            "overtook",
+            with(&|told| told.insert(middle, WatchEvent::Progress(skipped))),
+        ),
+        (
+            "resumes from",
+            with(&|told| told.insert(middle, WatchEvent::Begun(skipped))),
         ),
     ]
 }
 
 #[test]
-fn the_checker_sees_what_can_be_wrong() {
+fn checker_finds_every_planted_bug() {
     let mut history = History::default();
-    let mut held = Held::new();
+    let mut held = RecordSet::new();
     for (revision, ids) in [
         (2, vec!["a"]),
         (3, vec!["b", "c"]),
@@ -474,7 +478,7 @@ fn the_checker_sees_what_can_be_wrong() {
         let changes = ids.into_iter().map(|id| {
             let key = ("peer".to_owned(), id.to_owned());
             let before = held.get(&key).cloned();
-            // Deleted where it was there before, but for `a` of revision 5.
+            // An existing record is deleted, except `a` at revision 5.
             let after = (revision == 5 || before.is_none()).then(|| peer(id, revision));
             match &after {
                 Some(after) => held.insert(key.clone(), after.clone()),
@@ -497,67 +501,67 @@ fn the_checker_sees_what_can_be_wrong() {
         history.units.insert(revision, unit);
         history.head = revision;
     }
-    let unit = |revision: u64| Told::Unit(history.units[&revision].clone());
+    let unit = |revision: u64| WatchEvent::Unit(history.units[&revision].clone());
     let records = |revision| history.at(revision).into_values().collect::<Vec<_>>();
     let good = vec![
-        Told::Begun(1),
+        WatchEvent::Begun(1),
         unit(2),
         unit(3),
-        Told::Progress(4),
-        Told::Begun(4),
-        Told::Progress(4),
+        WatchEvent::Progress(4),
+        WatchEvent::Begun(4),
+        WatchEvent::Progress(4),
         unit(5),
-        Told::Refused("unavailable".into()),
-        Told::Begun(5),
+        WatchEvent::Refused("unavailable".into()),
+        WatchEvent::Begun(5),
         unit(7),
         unit(8),
     ];
     let end = history.check(&good, 8).unwrap();
     assert_eq!((&end, end.len()), (&held, 2));
     assert_eq!(history.check(&good[..9], 6).unwrap(), history.at(6));
-    // What was told on is not looked at.
+    // Events after the revision are ignored.
     assert_eq!(history.check(&good, 5).unwrap(), history.at(5));
     history.finds_plants(&good, 8);
 
-    // Begun anew with a snapshot, after a refusal that says that it has to be, and not without.
-    let anew = |before: Told, snapshot: Vec<Record>| {
+    // A watcher may restart with a snapshot only after a refusal that requires it.
+    let anew = |before: WatchEvent, snapshot: Vec<Record>| {
         let told = [
             &good[..2],
-            &[before, Told::Begun(7), Told::Snapshot(7, snapshot), unit(8)],
+            &[before, WatchEvent::Begun(7), WatchEvent::Snapshot(7, snapshot), unit(8)],
         ]
         .concat();
         history.check(&told, 8)
     };
-    let compacted = || Told::Refused("compacted".into());
+    let compacted = || WatchEvent::Refused("compacted".into());
     anew(compacted(), records(7)).unwrap();
-    let found = |told: Result<Held, String>, why: &str| {
+    let found = |told: Result<RecordSet, String>, why: &str| {
         let found = told.expect_err(why);
         assert!(found.contains(why), "{why}: {found}");
     };
-    found(anew(Told::Refused("future".into()), records(7)), "goes on behind 7");
-    // The token of a refusal may be of a later revision, as long as nothing happened up to there.
+    found(anew(WatchEvent::Refused("future".into()), records(7)), "resumes from 7");
+    // A refusal's token may have a later revision if nothing changed up to there.
     let ahead = |at| {
         [
             &good[..3],
-            &[Told::Refused("unavailable".into()), Told::Begun(at)],
+            &[WatchEvent::Refused("unavailable".into()), WatchEvent::Begun(at)],
             &good[6..],
         ]
         .concat()
     };
     history.check(&ahead(4), 8).unwrap();
-    found(history.check(&ahead(5), 8), "goes on behind 5");
+    found(history.check(&ahead(5), 8), "resumes from 5");
     found(anew(compacted(), records(5)), "is wrong in");
     found(anew(compacted(), Vec::new()), "is wrong in");
     found(anew(compacted(), [records(7), records(7)].concat()), "twice");
-    found(history.check(&[], 8), "nothing was told");
+    found(history.check(&[], 8), "nothing was delivered");
     found(history.check(&good[1..], 8), "before a watch has begun");
     found(
-        history.check(&[&good[..3], &[Told::Progress(1)]].concat(), 8),
+        history.check(&[&good[..3], &[WatchEvent::Progress(1)]].concat(), 8),
         "progress to 1 after 3",
     );
 }
 
-/// A peer that differs from revision to revision.
+/// Returns a peer that differs in each revision.
 #[cfg(test)]
 fn peer(id: &str, revision: u64) -> Record {
     let peer = v1::Peer {

@@ -1,5 +1,5 @@
-//! Watchers of everything, each with a client of its own: server-sent events over every HTTP version, gRPC, and the command
-//! line. Each goes on with its last token where its stream ends, and keeps what it was told for [`History::check`].
+//! Unfiltered watchers with their own clients: server-sent events over every HTTP version, and gRPC. Each resumes from
+//! its last token if its stream ends, and records its events for [`History::check`].
 
 use std::{
     sync::{
@@ -21,23 +21,23 @@ use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    views::{Held, History, Record, Told, Unit},
+    views::{History, Record, RecordSet, Unit, WatchEvent},
     wire::{Tls, runtime},
     world::{SOON, tls},
 };
 
-/// How long a watcher may take to be told what has happened.
+/// Time limit for a change to reach a watcher.
 const TOLD_WITHIN: Duration = Duration::from_secs(60);
-/// How long to wait before a stream that ended is opened again.
+/// Delay before reopening a stream.
 const AGAIN_AFTER: Duration = Duration::from_millis(50);
-/// How long nothing may come over UDP, where nobody says that a node is gone. There is progress five times a second.
+/// Read timeout over UDP, which does not report a dead node. Progress messages arrive five times a second.
 const SILENCE: Duration = Duration::from_secs(5);
-/// How long a handshake over UDP may take.
+/// Time limit for a QUIC handshake.
 const HANDSHAKE: Duration = Duration::from_secs(2);
-/// Over TCP the system says so. A node that is only stopped comes back to its streams.
+/// Read timeout over TCP, where the kernel reports a dead node. A paused node resumes its streams.
 const PATIENCE: Duration = Duration::from_secs(600);
 
-/// How a watcher reads.
+/// The protocol that a watcher uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
     Sse1,
@@ -46,16 +46,16 @@ pub enum Form {
     Grpc,
 }
 
-/// What becomes of messages: units and progress at once, a snapshot when it is whole.
+/// Collects events from messages: units and progress at once, and a snapshot once it is complete.
 #[derive(Default)]
-pub struct Taken {
-    pub told: Vec<Told>,
-    /// Begun, and not to be gone on from yet: a snapshot follows.
+pub struct EventLog {
+    pub told: Vec<WatchEvent>,
+    /// The revision of a stream that cannot be resumed yet, because its snapshot is pending.
     begun: Option<u64>,
     pieces: Vec<Record>,
 }
 
-impl Taken {
+impl EventLog {
     pub fn take(&mut self, message: v1::WatchMessage) {
         let v1::WatchMessage {
             message,
@@ -67,7 +67,7 @@ impl Taken {
                 self.pieces.clear();
                 self.begun = token.is_empty().then_some(revision);
                 if !token.is_empty() {
-                    self.told.push(Told::Begun(revision));
+                    self.told.push(WatchEvent::Begun(revision));
                 }
             }
             Message::Snapshot(snapshot) => {
@@ -75,63 +75,63 @@ impl Taken {
                 assert_eq!(snapshot.last, !token.is_empty(), "a token comes with the last piece");
                 if snapshot.last {
                     let begun = self.begun.take().expect("a snapshot is begun");
-                    self.told.push(Told::Begun(begun));
+                    self.told.push(WatchEvent::Begun(begun));
                     self.told
-                        .push(Told::Snapshot(revision, std::mem::take(&mut self.pieces)));
+                        .push(WatchEvent::Snapshot(revision, std::mem::take(&mut self.pieces)));
                 }
             }
-            Message::Unit(unit) => self.told.push(Told::Unit(Unit::of_watch(revision, &unit))),
-            Message::Progress(_) => self.told.push(Told::Progress(revision)),
+            Message::Unit(unit) => self.told.push(WatchEvent::Unit(Unit::of_watch(revision, &unit))),
+            Message::Progress(_) => self.told.push(WatchEvent::Progress(revision)),
         }
     }
 }
 
-/// The last revision up to which everything was told.
-pub fn reached(told: &[Told]) -> u64 {
+/// Returns the last revision up to which all changes were delivered.
+pub fn reached(told: &[WatchEvent]) -> u64 {
     let last = told.iter().rev().find_map(|told| match told {
-        Told::Unit(unit) => Some(unit.revision),
-        Told::Begun(at) | Told::Snapshot(at, _) | Told::Progress(at) => Some(*at),
-        Told::Refused(_) => None,
+        WatchEvent::Unit(unit) => Some(unit.revision),
+        WatchEvent::Begun(at) | WatchEvent::Snapshot(at, _) | WatchEvent::Progress(at) => Some(*at),
+        WatchEvent::Refused(_) => None,
     });
     last.unwrap_or_default()
 }
 
-/// Where a watcher reads.
+/// The node that a watcher reads from.
 #[derive(Clone, Copy)]
 struct Course {
-    /// The place of the node among all.
+    /// The node's index.
     at: usize,
-    /// Whether it goes to the next node where its stream ends.
+    /// If true, the watcher moves to the next node when its stream ends.
     moves: bool,
 }
 
-/// A watcher of everything. Dropping it ends it.
+/// An unfiltered watcher. Dropping it stops it.
 pub struct Watcher {
     pub name: String,
-    taken: Arc<Mutex<Taken>>,
+    taken: Arc<Mutex<EventLog>>,
     streams: Arc<AtomicU64>,
     course: watch::Sender<Course>,
     _task: AbortOnDropHandle<()>,
 }
 
 impl Watcher {
-    /// One that begins at a node, and stays with it.
+    /// Starts a watcher that stays with one node.
     pub fn stays(mesh: &Mesh, node: u64, form: Form) -> Self {
         Self::start(mesh, node, form, false, false)
     }
 
-    /// One that goes to the next node where its stream ends.
+    /// Starts a watcher that moves to the next node when its stream ends.
     pub fn moves(mesh: &Mesh, node: u64, form: Form) -> Self {
         Self::start(mesh, node, form, true, false)
     }
 
-    /// One that stays, and begins with what there is.
+    /// Starts a watcher that begins with a snapshot and stays with one node.
     pub fn with_snapshot(mesh: &Mesh, node: u64, form: Form) -> Self {
         Self::start(mesh, node, form, false, true)
     }
 
     fn start(mesh: &Mesh, node: u64, form: Form, moves: bool, snapshot: bool) -> Self {
-        let (taken, streams) = (Arc::new(Mutex::new(Taken::default())), Arc::new(AtomicU64::new(0)));
+        let (taken, streams) = (Arc::new(Mutex::new(EventLog::default())), Arc::new(AtomicU64::new(0)));
         let at = place(mesh, node);
         let (course, follows) = watch::channel(Course { at, moves });
         let reading = Reading {
@@ -156,56 +156,56 @@ impl Watcher {
         watcher
     }
 
-    /// Leaves its stream and goes on at another node, where it stays.
+    /// Closes the stream, and resumes at another node, where the watcher stays.
     pub fn goes_to(&self, mesh: &Mesh, node: u64) {
         let at = place(mesh, node);
         self.course.send(Course { at, moves: false }).expect("it reads");
     }
 
-    /// What it was told so far.
-    pub fn told(&self) -> Vec<Told> {
+    /// Returns the events so far.
+    pub fn told(&self) -> Vec<WatchEvent> {
         lock(&self.taken).told.clone()
     }
 
-    /// The last revision up to which it was told everything.
+    /// Returns the last revision up to which all changes were delivered.
     pub fn reached(&self) -> u64 {
         reached(&lock(&self.taken).told)
     }
 
-    /// The codes that its streams were refused and ended with.
+    /// Returns the error codes that refused or ended its streams.
     pub fn refusals(&self) -> Vec<String> {
-        let refusal = |told: &Told| match told {
-            Told::Refused(code) => Some(code.clone()),
-            Told::Begun(_) | Told::Snapshot(..) | Told::Unit(_) | Told::Progress(_) => None,
+        let refusal = |told: &WatchEvent| match told {
+            WatchEvent::Refused(code) => Some(code.clone()),
+            WatchEvent::Begun(_) | WatchEvent::Snapshot(..) | WatchEvent::Unit(_) | WatchEvent::Progress(_) => None,
         };
         lock(&self.taken).told.iter().filter_map(refusal).collect()
     }
 
-    /// How often it opened a stream.
+    /// Returns the number of streams that it opened.
     pub fn streams(&self) -> u64 {
         self.streams.load(Ordering::Relaxed)
     }
 
-    /// Waits until it was told everything up to a revision.
+    /// Waits until all changes up to a revision were delivered.
     pub fn reaches(&self, revision: u64) {
         let there = wait_until(TOLD_WITHIN, "", || self.reached() >= revision);
         let last = lock(&self.taken).told.last().cloned();
-        assert!(there.is_ok(), "{} is not told of {revision}: {last:?}", self.name);
+        assert!(there.is_ok(), "{} has not reached {revision}: {last:?}", self.name);
     }
 
-    /// Holds what it was told up to a revision against the history. Answers what it holds there.
-    pub fn check(&self, history: &History, upto: u64) -> Held {
+    /// Checks the events up to a revision against the history. Returns the watcher's records at that revision.
+    pub fn check(&self, history: &History, upto: u64) -> RecordSet {
         let told = self.told();
         let held = history.check(&told, upto);
         let held = held.unwrap_or_else(|error| panic!("{}: {error}", self.name));
-        let units = told.iter().filter(|told| matches!(told, Told::Unit(_))).count();
-        assert!(units > 0, "{}: nothing was told", self.name);
+        let units = told.iter().filter(|told| matches!(told, WatchEvent::Unit(_))).count();
+        assert!(units > 0, "{}: nothing was delivered", self.name);
         eprintln!("{}: {units} revisions over {} streams", self.name, self.streams());
         held
     }
 }
 
-fn lock(taken: &Mutex<Taken>) -> MutexGuard<'_, Taken> {
+fn lock(taken: &Mutex<EventLog>) -> MutexGuard<'_, EventLog> {
     taken.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -224,16 +224,16 @@ fn addresses(mesh: &Mesh) -> Vec<String> {
     addresses.collect()
 }
 
-/// Why a stream is over.
+/// The reason why a stream ended.
 enum End {
-    /// It broke off, or could not be opened: whatever was told last counts.
+    /// The stream broke or could not be opened. The watcher resumes from its last token.
     Broken,
-    /// The node said why, and where to go on.
+    /// The node sent an error code and a token to resume from.
     Refused { code: String, token: String },
 }
 
 impl End {
-    /// Of a problem document.
+    /// Converts a problem document.
     fn of(problem: &Value) -> Self {
         let text = |name: &str| problem[name].as_str().unwrap_or_default().to_owned();
         match text("code") {
@@ -250,16 +250,16 @@ fn broken<E>(_: E) -> End {
     End::Broken
 }
 
-/// What a watcher holds between two streams.
+/// A watcher's state between streams.
 struct Reading {
     addresses: Vec<String>,
     tls: Tls,
     bearer: String,
     form: Form,
     token: String,
-    /// Whether to begin with what there is, where there is no token.
+    /// If true, a watch without a token begins with a snapshot.
     snapshot: bool,
-    taken: Arc<Mutex<Taken>>,
+    taken: Arc<Mutex<EventLog>>,
 }
 
 impl Reading {
@@ -286,7 +286,7 @@ impl Reading {
         }
     }
 
-    /// Takes in how a stream ended.
+    /// Records the end of a stream.
     fn over(&mut self, end: End) {
         let End::Refused { code, token } = end else { return };
         if code == "compacted" || code == "diverged" {
@@ -295,7 +295,7 @@ impl Reading {
         } else if !token.is_empty() {
             self.token = token;
         }
-        lock(&self.taken).told.push(Told::Refused(code));
+        lock(&self.taken).told.push(WatchEvent::Refused(code));
     }
 
     fn take(&mut self, message: v1::WatchMessage) {
@@ -334,7 +334,7 @@ impl Reading {
         }
     }
 
-    /// Opens the events of everything; goes on behind the token.
+    /// Builds the request for an unfiltered event stream that resumes from the token.
     fn request(&self, address: &str) -> Request<Empty<Bytes>> {
         let snapshot = self.snapshot;
         let uri = format!("https://{address}/meshkit/watch?progressInterval=0.2s&snapshot={snapshot}");
@@ -356,7 +356,7 @@ impl Reading {
         let stream = self.tls.connect(address, b"h2").await.map_err(broken)?;
         let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
         let (send, connection) = handshake.await.map_err(broken)?;
-        // How it ends is seen by its requests.
+        // Requests report a failure of the connection.
         let connection = tokio::spawn(async move { drop(connection.await) });
         Ok((send, AbortOnDropHandle::new(connection)))
     }
@@ -421,7 +421,7 @@ impl Reading {
     }
 }
 
-/// How a gRPC stream ended: only a node's own word has details.
+/// Converts the status of a gRPC stream. Only a status from the node has details.
 fn ended(status: &tonic::Status) -> End {
     if status.details().is_empty() {
         return End::Broken;
@@ -433,7 +433,7 @@ fn ended(status: &tonic::Status) -> End {
     }
 }
 
-/// A connection, as a gRPC client wants it.
+/// Adapts an HTTP/2 connection for a gRPC client.
 #[derive(Clone)]
 struct Sending(hyper::client::conn::http2::SendRequest<tonic::body::Body>);
 

@@ -1,5 +1,5 @@
-//! Watches (S3, S9, X3, X4) over built nodes, over REST and gRPC: whatever becomes of the nodes, each watcher's view is the
-//! history, without a gap, a repeat, a turn or a torn revision.
+//! Watches on built nodes, over REST and gRPC (S3, S9, X3, X4). Through node failures, each watcher sees the history
+//! without a gap, duplicate, reordering or torn revision.
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ fn operate(mesh: &Mesh, rounds: usize) {
 }
 
 #[test]
-fn every_view_is_the_history_while_leaders_are_killed() {
+fn every_watcher_sees_the_history_while_leaders_are_killed() {
     let mut mesh = Mesh::start(drains_take(Duration::from_millis(200))).unwrap();
     let watchers: Vec<Watcher> = [(1, Form::Sse1), (2, Form::Sse2), (3, Form::Grpc), (1, Form::Sse3)]
         .into_iter()
@@ -52,7 +52,7 @@ fn every_view_is_the_history_while_leaders_are_killed() {
     finish(&mesh, watchers);
 }
 
-/// A last change is told to all, and what all were told up to there is the history.
+/// Makes a last change, waits until all watchers have it, and checks their events against the history.
 fn finish(mesh: &Mesh, watchers: Vec<Watcher>) {
     let last = register(mesh, &unique("last")).changed_revision;
     for watcher in &watchers {
@@ -65,14 +65,14 @@ fn finish(mesh: &Mesh, watchers: Vec<Watcher>) {
 }
 
 #[test]
-fn a_node_that_was_away_past_its_log_leaves_no_gap() {
+fn watchers_have_no_gap_after_their_node_installs_a_snapshot() {
     let set = |name: &str, value: &str| (format!("MESHKIT_RAFT__{name}"), value.to_owned());
     let mut mesh = Mesh::start(Options {
         environment: vec![
             set("SNAPSHOT_ENTRIES", "100"),
             set("LOG_ENTRIES_KEPT", "0"),
             set("LOG_PURGE_ENTRIES_MIN", "1"),
-            // The sleeper must not be hung up on for being silent.
+            // The node must not close the paused side's connection on a ping timeout.
             ("MESHKIT_API__PING_TIMEOUT_MS".to_owned(), "600000".to_owned()),
         ],
         ..Options::default()
@@ -111,7 +111,7 @@ fn a_node_that_was_away_past_its_log_leaves_no_gap() {
     mesh.stop().unwrap();
 }
 
-/// X4: from the commit at one node to watchers at another, when the mesh is idle.
+/// X4: measures the latency from a commit at one node to a watcher at another, on an idle mesh.
 #[test]
 fn changes_reach_watchers_of_other_nodes_at_once() {
     let mesh = Mesh::start(Options::default()).unwrap();

@@ -1,5 +1,5 @@
-//! `mesh watch` and `--watch` of lists (S3, S7, M9): what a person or a script sees is what the history has, whatever
-//! becomes of the node that is watched at, and an interrupted watch is gone on with behind its token.
+//! `mesh watch` and the `--watch` flag of lists (S3, S7, M9). The output equals the history even if the watched node
+//! dies. An interrupted watch resumes from its token.
 
 use std::{
     fs::{self, File},
@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::world::{SOON, audit, leader, register, unique};
 
-/// A `mesh` that goes on until it is interrupted.
+/// A `mesh` command that runs until it is interrupted.
 pub struct Watching {
     running: Running,
     seen: PathBuf,
@@ -49,16 +49,16 @@ impl Watching {
         found.unwrap_or_else(|error| panic!("{error}: {}{:?}", self.shown(), fs::read_to_string(&self.said)))
     }
 
-    /// The whole documents that came so far.
+    /// Returns the complete JSON documents printed so far.
     pub fn documents(&self) -> Vec<Value> {
         let shown = self.shown();
         let whole = shown.rfind('\n').map_or("", |end| &shown[..end]);
         whole.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
     }
 
-    /// Waits until it was told of a revision.
+    /// Waits until the output reaches a revision.
     pub fn reaches(&self, revision: u64) {
-        wait_until(SOON, "the watch to come so far", || {
+        wait_until(SOON, "the watch to reach the revision", || {
             self.documents()
                 .iter()
                 .any(|document| document["revision"].as_u64() >= Some(revision))
@@ -66,25 +66,25 @@ impl Watching {
         .unwrap();
     }
 
-    /// Interrupts it: it ends with 130 and says how to go on. Answers the token.
+    /// Interrupts the command, which must exit with 130 and print how to resume. Returns the token.
     pub fn interrupt(&mut self) -> String {
         self.running.signal(Signal::INT).unwrap();
         assert_eq!(self.running.wait(SOON).unwrap().code(), Some(130));
         let said = fs::read_to_string(&self.said).unwrap();
         let (_, token) = said.split_once("--resume ").expect(&said);
-        // As JSON it stands in a string of the document.
+        // In JSON output, the token is inside a string.
         token.split(['"', ' ', '\n']).next().unwrap().to_owned()
     }
 }
 
-/// The revisions that documents are units of, in their order.
+/// Returns the revisions of the unit documents, in order.
 fn units(documents: &[Value]) -> Vec<u64> {
     let units = documents.iter().filter(|document| document.get("unit").is_some());
     units.map(|document| document["revision"].as_u64().unwrap()).collect()
 }
 
 #[test]
-fn a_watch_goes_on_where_it_was_interrupted_and_where_its_node_died() {
+fn watch_resumes_after_an_interrupt_and_after_its_node_dies() {
     let mut mesh = Mesh::start(Options::default()).unwrap();
     let first = register(&mesh, &unique("first")).changed_revision;
     let mut watching = Watching::start(&mesh, &["watch", "--kind", "peer", "--snapshot", "-o", "jsonl"]);
@@ -121,23 +121,23 @@ fn a_watch_goes_on_where_it_was_interrupted_and_where_its_node_died() {
         "the node that was watched at died, and another took over"
     );
 
-    // Of another filter, the token is good for nothing.
+    // The token is refused with another filter.
     let refused = mesh.mesh(["watch", "--kind", "cluster", "--resume", &token, "--for", "30s"]);
     let refused = refused.expect_code(2).unwrap();
     assert!(refused.stderr.contains("token_mismatch"), "{refused:?}");
 }
 
 #[test]
-fn lists_are_watched_by_people() {
+fn watched_lists_print_readable_tables() {
     let mesh = Mesh::start(Options::default()).unwrap();
     let (there, comes) = (unique("there"), unique("comes"));
     register(&mesh, &there);
     let mut peers = Watching::start(&mesh, &["peers", "list", "-w", "--status", "active"]);
-    wait_until(SOON, "what there is", || peers.shown().contains(&there)).unwrap();
+    wait_until(SOON, "the existing peer", || peers.shown().contains(&there)).unwrap();
     register(&mesh, &comes);
     mesh.mesh(["peers", "cordon", &there]).ok().unwrap();
     let gone = format!("removed   peer/{there}");
-    wait_until(SOON, "what happens", || peers.shown().contains(&gone)).unwrap();
+    wait_until(SOON, "the removal", || peers.shown().contains(&gone)).unwrap();
     peers.interrupt();
     let shown = peers.shown();
     let columns = shown.lines().next().unwrap().split_whitespace();
@@ -150,14 +150,14 @@ fn lists_are_watched_by_people() {
         let found = shown.lines().find(|line| line.contains(word) && line.contains(id));
         found.unwrap_or_else(|| panic!("no {word} {id} in\n{shown}"))
     };
-    line("there", &there);
+    line("existing", &there);
     line("added", &comes);
     assert!(
         line("removed", &there).ends_with("status active -> cordoned"),
         "{shown}"
     );
 
-    // A watch with an end ends well; names and documents have one line each.
+    // A watch with `--for` exits with 0. Names and documents take one line each.
     mesh.mesh(["watch", "--snapshot", "--for", "1s"]).ok().unwrap();
     mesh.mesh(["config", "list", "--watch", "--for", "1s"]).ok().unwrap();
     let names = Watching::start(&mesh, &["watch", "--snapshot", "-o", "name"]).wait_for_text(&there);

@@ -1,8 +1,8 @@
-//! A client of a node's API that hides nothing: REST over HTTP/1.1, HTTP/2 and HTTP/3, and gRPC over the latter two, from
-//! the contract's own descriptors, so that one call in a test can be made in every form.
+//! A low-level API client for REST over HTTP/1.1, HTTP/2 and HTTP/3, and for gRPC over the last two. It uses the
+//! contract's descriptors, so a test can make the same call over every wire.
 //!
-//! The SDK follows leaders and repeats requests; here each call is one request, on a connection of its own unless the caller
-//! keeps one, and every header can be set and seen.
+//! Unlike the SDK, it never follows a redirect or retries. Each call is one request on a new connection, unless the
+//! caller keeps one. Every header can be set and read.
 
 use std::{
     collections::BTreeMap,
@@ -37,10 +37,10 @@ use serde_json::{Map, Value, json};
 use tokio::{net::TcpStream, runtime::Runtime, sync::Mutex};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
-/// No single request of these tests takes longer, long polls included.
+/// Time limit for one request, including long polls.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// The runtime of all clients.
+/// Returns the runtime that all clients share.
 pub fn runtime() -> &'static Runtime {
     static RUNTIME: OnceLock<Runtime> = OnceLock::new();
     RUNTIME.get_or_init(|| {
@@ -52,7 +52,7 @@ pub fn runtime() -> &'static Runtime {
     })
 }
 
-/// How a call is written.
+/// The API form and HTTP version of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wire {
     H1,
@@ -65,7 +65,7 @@ pub enum Wire {
 impl Wire {
     pub const ALL: [Self; 5] = [Self::H1, Self::H2, Self::Grpc, Self::H3, Self::GrpcH3];
 
-    /// As audit and metrics call it.
+    /// Returns the transport's name in audit records and metrics.
     pub fn label(self) -> &'static str {
         match self {
             Self::H1 => "h1",
@@ -82,12 +82,12 @@ impl Wire {
     }
 }
 
-/// Whom a client trusts, and what it shows.
+/// A client's trusted CAs and its certificate.
 #[derive(Clone)]
 pub struct Tls(Arc<ClientConfig>);
 
 impl Tls {
-    /// Trusts the CA in `ca_pem`; shows `identity` (certificate chain and key, PEM).
+    /// Trusts the CA in `ca_pem`, and presents `identity` (certificate chain and key, PEM).
     pub fn new(ca_pem: &[u8], identity: Option<(&[u8], &[u8])>) -> Self {
         let mut roots = RootCertStore::empty();
         for certificate in CertificateDer::pem_slice_iter(ca_pem) {
@@ -110,7 +110,7 @@ impl Tls {
         Self(Arc::new(config))
     }
 
-    /// A TLS connection to `address`. `alpn` may be empty.
+    /// Opens a TLS connection to `address`. `alpn` may be empty.
     pub async fn connect(&self, address: &str, alpn: &[u8]) -> Result<TlsStream<TcpStream>, String> {
         let address: SocketAddr = address.parse().map_err(|error| format!("{address}: {error}"))?;
         let tcp = TcpStream::connect(address)
@@ -125,7 +125,7 @@ impl Tls {
         stream.map_err(|error| format!("TLS: {error}"))
     }
 
-    /// An HTTP/3 connection to `address`, over UDP alone.
+    /// Opens an HTTP/3 connection to `address`, without a TCP fallback.
     pub async fn connect_h3(&self, address: &str) -> Result<api_quic::Client, String> {
         let address: SocketAddr = address.parse().map_err(|error| format!("{address}: {error}"))?;
         let quic = self.connect_quic(address).await?;
@@ -133,12 +133,12 @@ impl Tls {
         client.map_err(|error| format!("HTTP/3: {error}"))
     }
 
-    /// A QUIC connection to `address`, and nothing on it yet.
+    /// Opens a QUIC connection to `address`, without any stream.
     pub async fn connect_quic(&self, address: SocketAddr) -> Result<quinn::Connection, String> {
         self.connect_quic_with(address, &Transport::default()).await
     }
 
-    /// The same with other windows.
+    /// Opens a QUIC connection with other flow-control windows.
     pub async fn connect_quic_with(&self, address: SocketAddr, to: &Transport) -> Result<quinn::Connection, String> {
         let config = config::client(&self.0, to).map_err(|error| error.to_string())?;
         let endpoint = config::client_endpoint(address).map_err(|error| format!("a UDP socket: {error}"))?;
@@ -148,14 +148,14 @@ impl Tls {
     }
 }
 
-/// One node's API, as one caller sees it.
+/// A client of one node's API.
 #[derive(Clone)]
 pub struct Caller {
     pub address: String,
     pub wire: Wire,
     pub tls: Tls,
     pub headers: HeaderMap,
-    /// The connection of all its requests; absent if each opens one of its own.
+    /// The connection for all requests. `None` if each request opens its own.
     kept: Option<Arc<Mutex<Option<Connection>>>>,
 }
 
@@ -172,31 +172,31 @@ impl Caller {
         }
     }
 
-    /// Sends all requests over one connection, one after the other. It is opened anew once the server has closed it.
+    /// Sends all requests in turn over one connection. Reopens it if the server has closed it.
     pub fn kept(mut self) -> Self {
         self.kept = Some(Arc::default());
         self
     }
 
-    /// The same with a header on every request.
+    /// Adds a header to every request.
     pub fn with(mut self, name: &'static str, value: &str) -> Self {
         self.headers
             .insert(HeaderName::from_static(name), HeaderValue::from_str(value).unwrap());
         self
     }
 
-    /// The same without a header.
+    /// Removes a header.
     pub fn without(mut self, name: &'static str) -> Self {
         self.headers.remove(name);
         self
     }
 
-    /// The same as the bearer of `token`.
+    /// Sends `token` as the bearer token.
     pub fn bearer(self, token: &str) -> Self {
         self.with("authorization", &format!("Bearer {token}"))
     }
 
-    /// The same, written otherwise.
+    /// Uses another wire.
     pub fn over(mut self, wire: Wire) -> Self {
         self.wire = wire;
         self
@@ -208,7 +208,7 @@ impl Caller {
             .unwrap_or_else(|error| panic!("{rpc} at {} over {:?}: {error}", self.address, self.wire))
     }
 
-    /// As [`Caller::call`], for a caller that may not even get a connection.
+    /// Like [`Caller::call`], but returns connection errors.
     pub fn try_call(&self, rpc: &str, request: Value) -> Result<Reply, String> {
         let method = method(rpc);
         runtime().block_on(async {
@@ -223,13 +223,13 @@ impl Caller {
         })
     }
 
-    /// Any REST request: verb, path and query, and body as it is.
+    /// Sends any REST request: HTTP method, path with query, and raw body.
     pub fn raw(&self, verb: &str, path: &str, content_type: &str, body: impl Into<Bytes>) -> Reply {
         let reply = self.try_raw(verb, path, content_type, body);
         reply.unwrap_or_else(|error| panic!("{verb} {path} at {}: {error}", self.address))
     }
 
-    /// As [`Caller::raw`], for a request that may not be read to its end.
+    /// Like [`Caller::raw`], but returns connection errors.
     pub fn try_raw(&self, verb: &str, path: &str, content_type: &str, body: impl Into<Bytes>) -> Result<Reply, String> {
         runtime()
             .block_on(within(self.request(verb, path, content_type, body.into())))
@@ -241,12 +241,12 @@ impl Caller {
         self.raw("GET", path, "", Bytes::new())
     }
 
-    /// `GET path`, whatever its answer is made of.
-    pub fn bytes(&self, path: &str) -> Result<Answer, String> {
+    /// Sends `GET path`, and returns the raw response.
+    pub fn bytes(&self, path: &str) -> Result<RawResponse, String> {
         runtime().block_on(within(self.request("GET", path, "", Bytes::new())))
     }
 
-    /// A request with a JSON body.
+    /// Sends a request with a JSON body.
     pub fn send(&self, verb: &str, path: &str, body: &Value) -> Reply {
         self.raw(verb, path, "application/json", body.to_string())
     }
@@ -277,12 +277,12 @@ impl Caller {
         Reply::grpc(answer, method)
     }
 
-    /// A gRPC call by its path, with an encoded message.
-    pub fn grpc_raw(&self, path: &str, message: Bytes) -> Answer {
+    /// Calls a gRPC method by its path, with an encoded message.
+    pub fn grpc_raw(&self, path: &str, message: Bytes) -> RawResponse {
         runtime().block_on(within(self.grpc_bytes(path, message))).unwrap()
     }
 
-    async fn grpc_bytes(&self, path: &str, message: Bytes) -> Result<Answer, String> {
+    async fn grpc_bytes(&self, path: &str, message: Bytes) -> Result<RawResponse, String> {
         let mut framed = vec![0];
         framed.extend_from_slice(&u32::try_from(message.len()).unwrap().to_be_bytes());
         framed.extend_from_slice(&message);
@@ -292,7 +292,7 @@ impl Caller {
             .await
     }
 
-    async fn request(&self, verb: &str, path: &str, content_type: &str, body: Bytes) -> Result<Answer, String> {
+    async fn request(&self, verb: &str, path: &str, content_type: &str, body: Bytes) -> Result<RawResponse, String> {
         let uri: Uri = format!("https://{}{path}", self.address)
             .parse()
             .map_err(|e| format!("{path}: {e}"))?;
@@ -314,7 +314,7 @@ async fn within<T>(work: impl Future<Output = Result<T, String>>) -> Result<T, S
         .map_err(|_| "no answer in time".to_owned())?
 }
 
-async fn exchange(caller: &Caller, request: Request<Full<Bytes>>) -> Result<Answer, String> {
+async fn exchange(caller: &Caller, request: Request<Full<Bytes>>) -> Result<RawResponse, String> {
     let Some(kept) = &caller.kept else {
         return Connection::open(caller).await?.send(request).await;
     };
@@ -372,7 +372,7 @@ impl Connection {
         }
     }
 
-    async fn send(&mut self, mut request: Request<Full<Bytes>>) -> Result<Answer, String> {
+    async fn send(&mut self, mut request: Request<Full<Bytes>>) -> Result<RawResponse, String> {
         match self {
             Self::H1(send) => {
                 let host = request.uri().authority().unwrap().as_str();
@@ -395,7 +395,7 @@ fn broken(error: hyper::Error) -> String {
     }
 }
 
-async fn whole<B>(response: Response<B>) -> Result<Answer, String>
+async fn whole<B>(response: Response<B>) -> Result<RawResponse, String>
 where
     B: Body<Data = Bytes>,
     B::Error: std::error::Error,
@@ -408,22 +408,22 @@ where
     })?;
     let mut headers = head.headers;
     headers.extend(collected.trailers().cloned().unwrap_or_default());
-    Ok(Answer {
+    Ok(RawResponse {
         status: head.status.as_u16(),
         headers,
         body: collected.to_bytes(),
     })
 }
 
-/// A response, its trailers among the headers.
-pub struct Answer {
+/// A raw response. Its headers include the trailers.
+pub struct RawResponse {
     pub status: u16,
     pub headers: HeaderMap,
     pub body: Bytes,
 }
 
-impl Answer {
-    /// The message of a gRPC answer; empty where there is none.
+impl RawResponse {
+    /// Returns the message of a gRPC response, or no bytes if there is none.
     pub fn message(&self) -> Bytes {
         if self.body.len() < 5 {
             Bytes::new()
@@ -440,9 +440,9 @@ impl Answer {
     }
 }
 
-/// What came of a call, in one form for every wire.
+/// The result of a call, in the same form for every wire.
 pub struct Reply {
-    /// The HTTP status; of gRPC too, where it is 200 as a rule.
+    /// The HTTP status. For gRPC it is normally 200.
     pub status: u16,
     /// The gRPC status, over gRPC.
     pub grpc: Option<i32>,
@@ -450,13 +450,13 @@ pub struct Reply {
     pub headers: HeaderMap,
     /// The record or list, or the problem.
     pub json: Value,
-    /// What was sent, where it is not JSON.
+    /// The body, if it is not JSON.
     pub text: String,
     ok: bool,
 }
 
 impl Reply {
-    fn rest(answer: Answer) -> Self {
+    fn rest(answer: RawResponse) -> Self {
         let text = String::from_utf8_lossy(&answer.body).into_owned();
         let json = serde_json::from_slice(&answer.body).unwrap_or(Value::Null);
         Self {
@@ -469,7 +469,7 @@ impl Reply {
         }
     }
 
-    fn grpc(answer: Answer, method: &Method) -> Result<Self, String> {
+    fn grpc(answer: RawResponse, method: &Method) -> Result<Self, String> {
         let status: i32 = answer.header("grpc-status").parse().map_err(|_| {
             format!(
                 "no grpc-status; HTTP {} {:?} {:?}",
@@ -494,8 +494,8 @@ impl Reply {
         })
     }
 
-    /// A gRPC stream that was read to its end; `text` is all of its messages.
-    pub fn of_stream(answer: Answer, text: String) -> Self {
+    /// Converts a gRPC stream that was read to its end. `text` holds all its messages.
+    pub fn of_stream(answer: RawResponse, text: String) -> Self {
         let grpc: i32 = answer.header("grpc-status").parse().unwrap_or(-1);
         Self {
             status: answer.status,
@@ -514,7 +514,7 @@ impl Reply {
             .unwrap_or_default()
     }
 
-    /// The code of a refusal; empty for a success.
+    /// Returns the error code, or an empty string for a success.
     pub fn code(&self) -> &str {
         if self.ok {
             ""
@@ -527,14 +527,14 @@ impl Reply {
         self.ok
     }
 
-    /// The JSON of a success.
+    /// Asserts success.
     #[track_caller]
     pub fn ok(self) -> Self {
         assert!(self.ok, "refused: {self:?}");
         self
     }
 
-    /// Itself, where it was refused with this code and the HTTP or gRPC status that belongs to it.
+    /// Asserts a refusal with this code and its HTTP or gRPC status.
     #[track_caller]
     pub fn refused(self, code: &str) -> Self {
         assert_eq!(self.code(), code, "{self:?}");
@@ -557,19 +557,19 @@ impl Reply {
         self
     }
 
-    /// `Mesh-Revision`
+    /// Returns the `Mesh-Revision` header.
     pub fn revision(&self) -> u64 {
         self.header("mesh-revision")
             .parse()
             .unwrap_or_else(|_| panic!("no Mesh-Revision: {self:?}"))
     }
 
-    /// The ETag, without the quotes that REST puts around it.
+    /// Returns the ETag without REST's quotes.
     pub fn etag(&self) -> &str {
         self.header("etag").trim_matches('"')
     }
 
-    /// A text member of the JSON.
+    /// Returns a string field of the JSON.
     pub fn str(&self, member: &str) -> &str {
         self.json[member].as_str().unwrap_or_default()
     }
@@ -585,7 +585,7 @@ impl fmt::Debug for Reply {
     }
 }
 
-/// The RPC of this name.
+/// Returns the RPC with this name.
 #[track_caller]
 pub fn method(rpc: &str) -> &'static Method {
     proto::methods::all()
@@ -594,7 +594,7 @@ pub fn method(rpc: &str) -> &'static Method {
         .unwrap_or_else(|| panic!("no RPC {rpc}"))
 }
 
-/// The path of a request; takes the fields out that are in it.
+/// Builds the path of a request, and removes the path's fields from `fields`.
 fn path_of(method: &Method, fields: &mut Map<String, Value>) -> String {
     use proto::methods::Segment;
     let mut path = String::new();
@@ -633,7 +633,7 @@ fn plain(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
 
-/// Percent-encodes everything but what is never special.
+/// Percent-encodes all but unreserved characters.
 pub fn encoded(text: &str) -> String {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~');
     text.bytes()
@@ -647,8 +647,8 @@ pub fn encoded(text: &str) -> String {
         .collect()
 }
 
-/// The problem in the details of a gRPC status; its `ErrorInfo` has to say the same code.
-fn problem_of(answer: &Answer) -> Option<Value> {
+/// Returns the problem in the details of a gRPC status. Its `ErrorInfo` must have the same code.
+fn problem_of(answer: &RawResponse) -> Option<Value> {
     let details = answer.header("grpc-status-details-bin").trim_end_matches('=');
     let bytes = BASE64_STANDARD_NO_PAD.decode(details).ok()?;
     let status = tonic_types::pb::Status::decode(bytes.as_slice()).ok()?;

@@ -1,4 +1,4 @@
-//! What tests of a mesh say often.
+//! Helpers that many end-to-end tests use.
 
 use std::{
     collections::BTreeMap,
@@ -16,10 +16,10 @@ use serde_json::{Value, json};
 
 use super::wire::{Caller, Tls, Wire, runtime};
 
-/// For whatever takes an election and a slow machine.
+/// A timeout that covers an election on a slow machine.
 pub const SOON: Duration = Duration::from_secs(30);
 
-/// Three nodes; a drain stays on each of its steps for this long.
+/// Three nodes on which each drain step takes `settle`.
 pub fn drains_take(settle: Duration) -> Options {
     let settle = (
         "MESHKIT_MESH__DRAIN_SETTLE_MS".to_owned(),
@@ -47,8 +47,7 @@ pub fn stable_leader_with_drains(settle: Duration) -> Options {
     options
 }
 
-/// Three nodes whose logs are cut often, so that a node that was away for a while is sent a snapshot. `more`: further settings
-/// of `[raft]`.
+/// Three nodes that purge their logs often, so that a lagging node needs a snapshot. `more` adds `[raft]` settings.
 pub fn short_logs(more: &[(&str, &str)]) -> Options {
     let often = [
         ("SNAPSHOT_ENTRIES", "100"),
@@ -64,7 +63,7 @@ pub fn short_logs(more: &[(&str, &str)]) -> Options {
     }
 }
 
-/// A name that no other test uses.
+/// Returns a name that no other test uses.
 pub fn unique(prefix: &str) -> String {
     static NUMBER: AtomicU64 = AtomicU64::new(1);
     format!("{prefix}-{}", NUMBER.fetch_add(1, Ordering::Relaxed))
@@ -75,12 +74,12 @@ pub fn wait<T>(work: impl Future<Output = T>) -> T {
     runtime().block_on(work)
 }
 
-/// The SDK as `who`, knowing all nodes.
+/// Returns an SDK client for `who` that knows all nodes.
 pub fn client(mesh: &Mesh, who: &str) -> Client {
     builder(mesh, who).build().unwrap()
 }
 
-/// What [`client`] is made of.
+/// Returns the builder behind [`client`].
 pub fn builder(mesh: &Mesh, who: &str) -> api_client::Builder {
     let flags = Flags {
         context: Some(mesh.context(who)),
@@ -90,7 +89,7 @@ pub fn builder(mesh: &Mesh, who: &str) -> api_client::Builder {
     api_client::Builder::from_context(&context).unwrap()
 }
 
-/// Only this node, as it sees things itself.
+/// Returns call options for a local read from one node.
 pub fn only(mesh: &Mesh, node: u64) -> CallOptions {
     let endpoint: Endpoint = mesh.node(node).unwrap().api.parse().unwrap();
     CallOptions {
@@ -103,13 +102,13 @@ pub fn only(mesh: &Mesh, node: u64) -> CallOptions {
     }
 }
 
-/// A node's own view of the cluster; absent where it does not answer.
+/// Returns a node's own view of the cluster, or `None` if it does not respond.
 pub fn status_of(mesh: &Mesh, client: &Client, node: u64) -> Option<Status> {
     let call = client.call::<GetStatus>(GetStatusRequest {}, only(mesh, node));
     wait(call).ok().map(|answer| answer.message)
 }
 
-/// The leader, once a node that leads says so itself.
+/// Waits until a node reports that it is the leader, and returns its id.
 pub fn leader(mesh: &Mesh) -> u64 {
     let client = client(mesh, "read");
     let found = wait_for(SOON, "a leader", || {
@@ -121,29 +120,29 @@ pub fn leader(mesh: &Mesh) -> u64 {
     found.unwrap()
 }
 
-/// A node that does not lead.
+/// Returns the id of a follower.
 pub fn follower(mesh: &Mesh) -> u64 {
     let leader = leader(mesh);
     mesh.ids().into_iter().find(|&node| node != leader).unwrap()
 }
 
-/// The TLS of a caller who shows no certificate.
+/// Returns a TLS configuration without a client certificate.
 pub fn tls(mesh: &Mesh) -> Tls {
     Tls::new(&std::fs::read(&mesh.info().ca).unwrap(), None)
 }
 
-/// A caller of one node as `who`.
+/// Returns a caller of one node as `who`.
 pub fn caller(mesh: &Mesh, node: u64, wire: Wire, who: &str) -> Caller {
     let tokens = mesh.info().tokens.by_name();
     Caller::new(&mesh.node(node).unwrap().api, wire, tls(mesh)).bearer(tokens[who])
 }
 
-/// A caller of the leader, over HTTP/2, as admin.
+/// Returns a caller of the leader as admin, over HTTP/2.
 pub fn admin(mesh: &Mesh) -> Caller {
     caller(mesh, leader(mesh), Wire::H2, "admin")
 }
 
-/// Registers a peer and answers its record.
+/// Registers a peer and returns its record.
 pub fn register(mesh: &Mesh, id: &str) -> Peer {
     let request = RegisterPeerRequest {
         id: id.to_owned(),
@@ -153,19 +152,19 @@ pub fn register(mesh: &Mesh, id: &str) -> Peer {
     wait(client(mesh, "admin").register_peer(request)).unwrap().message
 }
 
-/// What registers a peer, in JSON.
+/// Returns the JSON request that registers a peer.
 pub fn registration(id: &str) -> Value {
     json!({ "id": id, "endpoints": ["127.0.0.1:9000"] })
 }
 
-/// Follows an operation to its end.
+/// Waits until an operation has ended, and returns it.
 pub fn finished(mesh: &Mesh, id: &str) -> Operation {
     let client = client(mesh, "read");
     let mut version = 0;
     let deadline = std::time::Instant::now() + SOON;
     loop {
         assert!(std::time::Instant::now() < deadline, "operation {id} does not end");
-        // A node that dies in between is asked again.
+        // Retries if a node dies during the poll.
         if let Ok(answer) = wait(client.wait_operation(id, version, Duration::from_secs(5))) {
             if answer.message.finished_at.is_some() {
                 return answer.message;
@@ -175,7 +174,7 @@ pub fn finished(mesh: &Mesh, id: &str) -> Operation {
     }
 }
 
-/// The whole audit trail, oldest first, as one client sees it now.
+/// Returns the whole audit trail, oldest first.
 pub fn audit(mesh: &Mesh) -> Vec<proto::v1::AuditRecord> {
     let client = client(mesh, "observe");
     let mut records = Vec::new();
@@ -195,7 +194,7 @@ pub fn audit(mesh: &Mesh) -> Vec<proto::v1::AuditRecord> {
     }
 }
 
-/// Waits until all nodes are at one revision with one digest, and answers them.
+/// Waits until all nodes have the same revision and digest, and returns both.
 pub fn agreed(mesh: &Mesh) -> (u64, String) {
     let client = client(mesh, "read");
     let mut last = BTreeMap::new();
@@ -220,14 +219,14 @@ pub fn agreed(mesh: &Mesh) -> (u64, String) {
     (revision, digest)
 }
 
-/// `mesh audit verify` finds nothing wrong, whichever node is asked.
+/// Asserts that `mesh audit verify` passes on every node.
 pub fn verify_audit(mesh: &Mesh) {
     for node in mesh.ids() {
         mesh.mesh_at(node, ["audit", "verify"]).unwrap().ok().unwrap();
     }
 }
 
-/// A record apart from the times for people in it, and from what a dry run says beside it.
+/// Returns a record without its wall-clock times and without a dry run's preview.
 pub fn timeless(record: &Value) -> Value {
     let mut record = record.clone();
     if let Value::Object(fields) = &mut record {
@@ -245,8 +244,8 @@ pub fn timeless(record: &Value) -> Value {
     record
 }
 
-/// Previews a change and commits it at the position that the preview names, again where others were faster: both make the
-/// same record. `between` looks at the mesh before the commit.
+/// Previews a change and commits it at the previewed revision. Both must produce the same record. Retries if another
+/// write came first. Calls `between` before the commit.
 pub fn dry_then_wet(at: &Caller, rpc: &str, request: &Value, between: impl Fn()) {
     for _ in 0..50 {
         let mut dry = request.clone();
@@ -262,10 +261,10 @@ pub fn dry_then_wet(at: &Caller, rpc: &str, request: &Value, between: impl Fn())
             return;
         }
     }
-    panic!("{rpc}: others were always faster");
+    panic!("{rpc}: another write came first in every attempt");
 }
 
-/// A file among what `dev` made: `ca.key`, `jwt.key` and so on.
+/// Returns the path of a file that `dev` made, such as `ca.key` or `jwt.key`.
 pub fn dev_file(mesh: &Mesh, name: &str) -> PathBuf {
     mesh.info().ca.parent().unwrap().join(name)
 }

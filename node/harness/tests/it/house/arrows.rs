@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::tree::File;
 
-/// Folder → the folders it may depend on directly; what those depend on is allowed with them.
+/// The folders that each folder may depend on directly. Their own dependencies are allowed too.
 const ARROWS: &[(&str, &[&str])] = &[
     ("proto", &[]),
     ("statemachine/rules", &[]),
     ("statemachine", &["statemachine/rules"]),
     ("raft", &["statemachine", "proto"]),
     ("raft/rocksdb", &["raft"]),
-    // Only openraft depends on it, by the name of what it stands in for.
+    // Only openraft depends on it, under the name of the crate that it replaces.
     ("raft/base2histogram", &[]),
     ("controllers", &["raft", "api/input"]),
     ("api/input", &[]),
@@ -28,7 +28,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("node/harness", &["api/client"]),
     ("cli", &["api/client"]),
     ("chaos", &["node", "raft", "statemachine", "api/client", "node/harness"]),
-    // For tests alone, of any crate.
+    // Any crate may use it, but only in tests.
     ("chaos/fuzz", &[]),
     ("jepsen-style-tests", &["api/client", "node/harness"]),
     ("samples/scorer", &["node"]),
@@ -64,7 +64,7 @@ fn allowed(folder: &str) -> BTreeSet<&'static str> {
     allowed
 }
 
-/// Every dependency of a manifest, those for tests aside, by the name cargo knows the package by.
+/// Returns the package names of a manifest's dependencies, without dev-dependencies.
 fn dependencies(manifest: &File, aliases: &BTreeMap<String, String>) -> Vec<String> {
     let parsed: toml::Table = manifest.text.parse().unwrap();
     let mut tables = Vec::new();
@@ -89,7 +89,7 @@ fn dependencies(manifest: &File, aliases: &BTreeMap<String, String>) -> Vec<Stri
     found
 }
 
-/// The short names the workspace gives its own packages.
+/// Returns the workspace's short names for its own packages.
 fn aliases() -> BTreeMap<String, String> {
     ARROWS
         .iter()
@@ -137,7 +137,7 @@ pub fn outside_raft(manifests: &[File]) -> Vec<String> {
 }
 
 #[test]
-fn a_turned_arrow_is_seen() {
+fn forbidden_dependency_is_found() {
     let turned = |path: &str, text: &str| complaints(&[File::new(path, text)]);
     assert_eq!(
         turned("statemachine/Cargo.toml", "[dependencies]\nraft.workspace = true").len(),
@@ -183,7 +183,7 @@ fn a_turned_arrow_is_seen() {
 }
 
 #[test]
-fn storage_in_a_strange_manifest_is_seen() {
+fn storage_dependency_outside_raft_is_found() {
     let strange = File::new(
         "node/Cargo.toml",
         "[dependencies]\nrocksdb.workspace = true\nopenraft = \"1\"",

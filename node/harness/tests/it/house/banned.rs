@@ -1,9 +1,9 @@
-//! Names that may not stand where they would do harm.
+//! Names that are banned in certain folders.
 
 use super::source::{code, mentions, without_tests};
 use super::tree::File;
 
-/// What would make `apply` answer differently on two nodes, or at two times.
+/// Names that could make `apply` differ between two nodes or two runs.
 const IMPURE: &[(&str, &str)] = &[
     ("SystemTime", "a clock"),
     ("Instant", "a clock"),
@@ -46,7 +46,7 @@ const UNSIMULATED: &[&str] = &[
     "tokio::net",
 ];
 
-/// The one module that may name bincode, or the folder it has become.
+/// The only module that may name bincode, as a file or as a folder.
 const CODEC: [&str; 2] = ["statemachine/src/codec.rs", "statemachine/src/codec/"];
 
 fn found(file: &File, name: &str) -> Vec<String> {
@@ -107,7 +107,7 @@ pub fn second_bincode(sources: &[File]) -> Vec<String> {
 }
 
 #[test]
-fn planted_impurities_are_seen() {
+fn planted_impurities_are_found() {
     for planted in [
         "use std::collections::HashMap;",
         "fn f() -> u64 { std::time::SystemTime::now(); 1 }",
@@ -131,7 +131,7 @@ fn planted_impurities_are_seen() {
 }
 
 #[test]
-fn planted_names_outside_their_room_are_seen() {
+fn planted_names_outside_their_folder_are_found() {
     let clock = File::new("replication/src/a.rs", "use std::time::{Duration, SystemTime};");
     assert_eq!(unsimulated(&[clock]).len(), 1);
     assert_eq!(

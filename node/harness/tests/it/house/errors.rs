@@ -2,7 +2,7 @@
 
 use proto::codes::Code;
 
-/// Every code that an answer can carry: the general ones, and the domain's rules by their names.
+/// Returns every error code: the general ones, and the state machine's rejection codes.
 pub fn codes() -> Vec<String> {
     let general = Code::ALL
         .into_iter()
@@ -24,7 +24,7 @@ pub fn without_page(codes: &[String], pages: &[String]) -> Vec<String> {
 }
 
 #[test]
-fn a_missing_page_is_seen() {
+fn missing_page_is_found() {
     let (codes, pages) = (
         ["not_found".to_owned(), "compacted".to_owned()],
         ["not_found".to_owned()],

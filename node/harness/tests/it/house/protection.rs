@@ -1,4 +1,4 @@
-//! Every action that changes something falls under an approval rule, or says why it needs none.
+//! Every mutation has an approval rule, or a stated reason why it needs none.
 
 use std::collections::BTreeSet;
 
@@ -30,6 +30,6 @@ fn no_severe_action_lacks_an_approval_rule() {
 }
 
 #[test]
-fn an_action_without_a_rule_is_seen() {
+fn action_without_a_rule_is_found() {
     assert_eq!(undecided(&["peers.melt".to_owned()].into()), ["peers.melt"]);
 }

@@ -1,8 +1,8 @@
-//! Rust source with the parts taken out that a rule is not about, and the rule on length.
+//! Strips comments, strings and tests from Rust source, and limits the length of files.
 
 use super::tree::File;
 
-/// Lines a file may have, tests and generated code aside.
+/// Maximum lines per file, not counting tests and generated code.
 const LINES_MAX: usize = 600;
 
 pub fn too_long(sources: &[File]) -> Vec<String> {
@@ -15,12 +15,12 @@ pub fn too_long(sources: &[File]) -> Vec<String> {
         .collect()
 }
 
-/// Lines before the tests at a file's end.
+/// Counts the lines before a file's test module.
 fn code_lines(text: &str) -> usize {
     without_tests(text).lines().count()
 }
 
-/// The part before `#[cfg(test)] mod tests {`, which stands at the end in this house.
+/// Returns the part before `#[cfg(test)] mod tests {`, which by convention ends a file.
 pub fn without_tests(text: &str) -> &str {
     let mut from = 0;
     while let Some(found) = text[from..].find("#[cfg(test)]") {
@@ -36,7 +36,7 @@ pub fn without_tests(text: &str) -> &str {
     text
 }
 
-/// The code with comments and the insides of texts blanked out; lines stay lines.
+/// Blanks out comments and string literals. Line numbers are preserved.
 pub fn code(text: &str) -> String {
     let chars: Vec<char> = text.chars().collect();
     let mut out = String::with_capacity(text.len());
@@ -97,7 +97,7 @@ fn quoted(chars: &[char], start: usize) -> usize {
     (at + 1).min(chars.len())
 }
 
-/// `r"…"`, `r#"…"#`; `r#name` is a name and stays.
+/// Returns the end of `r"…"` or `r#"…"#`. `r#name` is an identifier and stays.
 fn raw(chars: &[char], start: usize) -> usize {
     let hashes = chars[start + 1..].iter().take_while(|c| **c == '#').count();
     if chars.get(start + 1 + hashes) != Some(&'"') {
@@ -113,7 +113,7 @@ fn raw(chars: &[char], start: usize) -> usize {
     at
 }
 
-/// `'x'`, `'\n'`; a lifetime is one character long here and harmless.
+/// Returns the end of `'x'` or `'\n'`. For a lifetime, skips only the apostrophe.
 fn character(chars: &[char], start: usize) -> usize {
     if chars.get(start + 1) == Some(&'\\') {
         let end = chars[start + 3..].iter().position(|c| *c == '\'');
@@ -126,7 +126,7 @@ fn character(chars: &[char], start: usize) -> usize {
     }
 }
 
-/// The lines (from 1) on which `path` stands as a name or path of its own.
+/// Returns the numbers of the lines, from 1, that contain `path` as a whole name or path.
 pub fn mentions(code: &str, path: &str) -> Vec<usize> {
     let is_name = |c: Option<char>| c.is_some_and(|c| c.is_alphanumeric() || c == '_');
     let mut lines = Vec::new();
@@ -145,7 +145,7 @@ pub fn mentions(code: &str, path: &str) -> Vec<usize> {
 }
 
 #[test]
-fn comments_and_texts_are_not_code() {
+fn comments_and_strings_are_not_code() {
     let text = "let a = \"HashMap \\\" x\"; // HashMap\n/* HashMap /* */ HashMap */ let b = r#\"HashMap\"#;\nlet c = '\"'; HashMap";
     assert_eq!(mentions(&code(text), "HashMap"), vec![3]);
     assert_eq!(mentions(&code("fn f<'a>(x: &'a str) { HashMap }"), "HashMap"), vec![1]);
@@ -154,7 +154,7 @@ fn comments_and_texts_are_not_code() {
 }
 
 #[test]
-fn a_long_file_is_seen_and_its_tests_are_not_counted() {
+fn long_file_is_found_and_its_tests_are_not_counted() {
     let long = "fn f() {}\n".repeat(LINES_MAX + 1);
     assert_eq!(too_long(&[File::new("raft/src/a.rs", &long)]).len(), 1);
     assert!(

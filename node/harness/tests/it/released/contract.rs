@@ -1,6 +1,6 @@
-//! Today's contract contains the released one: a program, script or file that was written against the release goes on
-//! working. Additions are free. Each test compares the release's own description with what other tests hold today's
-//! programs to.
+//! Today's contract contains the released one, so programs, scripts and files for the release keep working. Additions
+//! are allowed. Each test compares the release's own description with today's, which other tests check against the
+//! programs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use statemachine::record::definition;
 
 use super::{text, today, unpacked};
 
-/// Fails with everything that is missing or narrower, not only the first of it.
+/// Fails with all incompatibilities at once.
 #[track_caller]
 fn nothing(broken: Vec<String>) {
     assert!(broken.is_empty(), "{} breaks:\n{}", broken.len(), broken.join("\n"));
@@ -25,7 +25,7 @@ fn contains(today: &BTreeSet<String>, released: &BTreeSet<String>) {
     nothing(released.difference(today).cloned().collect());
 }
 
-/// Everything of a descriptor set that old programs or messages depend on, a line for each.
+/// Returns one line for each part of a descriptor set that old programs or messages depend on.
 fn protobuf(pool: &DescriptorPool) -> BTreeSet<String> {
     let mut lines = BTreeSet::new();
     let ours = |name: &str| name.starts_with("meshkit.");
@@ -94,9 +94,10 @@ fn protobuf_contains_the_released_one() {
     contains(&protobuf(proto::pool()), &protobuf(&released));
 }
 
-/// Notes each place at which `today` lacks or narrows something of `released`, two parts of an OpenAPI document.
+/// Compares two parts of OpenAPI documents, and records each place at which `today` lacks or narrows something of
+/// `released`.
 fn narrower(today: &Value, released: &Value, place: &str, broken: &mut Vec<String>) {
-    /// Words for people.
+    /// Documentation fields, which may change.
     const PROSE: [&str; 5] = ["description", "summary", "info", "example", "examples"];
     match (today, released) {
         (Value::Object(today), Value::Object(released)) => {
@@ -109,7 +110,7 @@ fn narrower(today: &Value, released: &Value, place: &str, broken: &mut Vec<Strin
                     (_, Some(found), wanted) => narrower(found, wanted, &place, broken),
                 }
             }
-            // A parameter that has to be given now had not to be before.
+            // An optional parameter must not become required.
             let is_required = |part: &serde_json::Map<String, Value>| part.get("required") == Some(&Value::Bool(true));
             if is_required(today) && !is_required(released) {
                 broken.push(format!("{place} is required now"));
@@ -191,7 +192,8 @@ fn settings_contain_the_released_ones() {
             continue;
         };
         let choices = setting["choices"].as_array().unwrap().iter();
-        // All of it: the released `mesh audit verify` compares the settings in the trail with its own.
+        // Every property must match, because the released `mesh audit verify` compares the settings in the trail with
+        // its own.
         let holds = [
             today.min == number("min") && today.max == number("max"),
             today.default == number("default"),
@@ -216,7 +218,7 @@ fn error_codes_contain_the_released_ones() {
     );
 }
 
-/// Commands, flags, arguments and choices of `mesh`, a line for each, from the help of all commands.
+/// Returns one line for each command, flag, argument and choice in the help of `mesh`.
 fn flags(help: &str) -> BTreeSet<String> {
     let (mut command, mut flag, mut lines) = ("", "", BTreeSet::new());
     for line in help.lines() {
@@ -234,7 +236,7 @@ fn flags(help: &str) -> BTreeSet<String> {
     lines
 }
 
-/// The required arguments of each command: its usage without the parts in brackets.
+/// Returns the required arguments of each command: its usage without the parts in brackets.
 fn required(help: &str) -> BTreeMap<String, String> {
     let mut required = BTreeMap::new();
     let mut command = "";
@@ -274,7 +276,7 @@ fn commands_and_flags_contain_the_released_ones() {
     );
 }
 
-/// Keys of a node's configuration with their bounds, from what `meshkit-node config print-default` prints.
+/// Returns the configuration keys and their bounds from the output of `meshkit-node config print-default`.
 fn keys(text: &str) -> BTreeMap<String, (bool, Option<(u64, u64)>)> {
     let (mut section, mut rule, mut keys) = (String::new(), (false, None), BTreeMap::new());
     for line in text.lines() {
@@ -323,7 +325,7 @@ fn configuration_keys_contain_the_released_ones() {
             broken.push(format!("{key} is {:?}, was {:?}", today.get(key), (required, bounds)));
         }
     }
-    // A new key has to have a default, or no released file would do.
+    // A new key needs a default, or released configuration files would be invalid.
     let demanded = today
         .iter()
         .filter(|(key, (required, _))| *required && !released.contains_key(*key));

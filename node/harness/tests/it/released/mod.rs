@@ -1,5 +1,5 @@
-//! The contract of the latest release, as its own programs wrote it down (`tests/released/<version>`, made by
-//! `scripts/fixtures.py`): files of the release are never written again.
+//! The contract of the latest release, as its own programs wrote it. `scripts/fixtures.py` made the files in
+//! `tests/released/<version>`, and they never change.
 
 mod contract;
 
@@ -10,7 +10,7 @@ use serde_json::Value;
 /// The latest release.
 pub const VERSION: &str = "0.1.0";
 
-/// A file of the release.
+/// Returns the path of a file of the release.
 pub fn path(name: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
         .join("tests/released")
@@ -18,7 +18,7 @@ pub fn path(name: &str) -> PathBuf {
         .join(name)
 }
 
-/// The content of a file that is kept compressed, as `<name>.gz`.
+/// Returns the content of the compressed file `<name>.gz`.
 pub fn unpacked(name: &str) -> Vec<u8> {
     let packed = fs::read(path(&format!("{name}.gz"))).unwrap();
     let mut bytes = Vec::new();
@@ -28,19 +28,20 @@ pub fn unpacked(name: &str) -> Vec<u8> {
     bytes
 }
 
-/// A text of the release that is kept compressed.
+/// Returns the text of a compressed file of the release.
 pub fn text(name: &str) -> String {
     String::from_utf8(unpacked(name)).unwrap()
 }
 
-/// Returns true if everything of `wanted`, JSON of the release, is in `found`, which may say more. Tokens are opaque.
+/// Returns true if `found` contains all of `wanted`, which is JSON from the release. Tokens are opaque and not
+/// compared.
 pub fn includes(found: &Value, wanted: &Value) -> bool {
     match (found, wanted) {
         (Value::Object(found), Value::Object(wanted)) => wanted
             .iter()
             .filter(|(name, _)| *name != "token")
             .all(|(name, wanted)| found.get(name).is_some_and(|found| includes(found, wanted))),
-        // Settings and the like are a set, which later releases add to.
+        // Named items, such as settings, are a set that later releases add to.
         (Value::Array(found), Value::Array(wanted))
             if wanted.first().is_some_and(|item| item.get("name").is_some()) =>
         {
@@ -56,7 +57,7 @@ pub fn includes(found: &Value, wanted: &Value) -> bool {
     }
 }
 
-/// Today's text of a file in this tree, by its path from the tree's root.
+/// Returns the current text of a file, by its path from the repository's root.
 fn today(name: &str) -> String {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../..").join(name);
     fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))

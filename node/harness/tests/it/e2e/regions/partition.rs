@@ -50,7 +50,7 @@ fn isolated_or_paused_active_region_acknowledges_nothing_after_a_takeover() {
         assert!(present.contains(&write.peer) || exported, "{write:?} is lost unseen");
     }
 
-    // Region 1 wakes up alone, and still believes that it is active.
+    // Region 1 resumes while it is isolated, and still believes that it is active.
     regions.pause(1).unwrap();
     regions.isolate(1).unwrap();
     run(&regions, 0, &promote.replace("dev-2", "dev-1"));

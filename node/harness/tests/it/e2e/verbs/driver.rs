@@ -1,4 +1,4 @@
-//! Runs the table: each verb, over each wire, through each of its cases.
+//! Runs the table of verbs: each case of each verb over each wire.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -13,17 +13,17 @@ use proto::{
 
 use super::{
     rows::{self, Case, Noted, Row, Rule, Trails},
-    world::{Ask, Came, PEOPLE, Trail, WIRES, World},
+    world::{Ask, CallResult, PEOPLE, Trail, WIRES, World},
 };
 use crate::e2e::{
     wire::{Wire, method},
     world::{timeless, unique},
 };
 
-/// How many refusals of one principal a node writes into the trail at once; more would be counted only.
+/// Number of refusals per principal that a node audits individually at a time. Further ones are only counted.
 const REFUSALS_AT_ONCE: usize = 12;
 
-/// Every method of the contract has a row, every row a method, and no mutation leaves a case out without need.
+/// Asserts that rows and contract methods correspond one to one, and that no mutation omits a case without a reason.
 pub fn table_is_whole(table: &[Row]) {
     for method in methods::all() {
         let rows: Vec<_> = table.iter().filter(|row| row.rpc == method.name).collect();
@@ -62,7 +62,7 @@ fn complete(method: &Method, row: &Row) {
     let takes_etag = method.input.get_field_by_name("if_match").is_some();
     match row.stale_etag {
         Case::Runs => assert!(takes_etag, "{}", row.rpc),
-        // A verb that returns a new operation or plan has no record whose ETag could be meant.
+        // A verb that returns a new operation or plan has no existing record whose ETag could match.
         Case::Refused(_) => assert!(
             !takes_etag || matches!(row.rpc, "DrainPeers" | "CreateRebalancePlan"),
             "{}",
@@ -72,12 +72,12 @@ fn complete(method: &Method, row: &Row) {
     }
 }
 
-/// Runs every case of every verb, what cannot be done at the same time one after the other.
+/// Runs every case of every verb. Cases that conflict run one after the other.
 pub fn run(world: &World<'_>) {
     let table = rows::all();
     table_is_whole(&table);
     let (streams, others): (Vec<_>, Vec<_>) = table.iter().partition(|row| method(row.rpc).form == Form::Events);
-    // One change of members at a time, one alarm, one log level: these have a lane of their own.
+    // Membership changes, alarms and log levels allow one change at a time, so they run on their own thread.
     let (nodes, others): (Vec<_>, Vec<_>) = others
         .into_iter()
         .partition(|row| matches!(method(row.rpc).service.as_str(), "ClusterService" | "NodeService"));
@@ -121,7 +121,7 @@ fn cases(world: &World<'_>, row: &Row, wire: Wire) {
     }
 }
 
-/// Runs a case; one that fails does not keep the others from being run.
+/// Runs a case. A failure is counted, and does not stop the other cases.
 fn try_case(world: &World<'_>, case: impl FnOnce()) {
     if catch_unwind(AssertUnwindSafe(case)).is_err() {
         world.failed.fetch_add(1, Ordering::Relaxed);
@@ -133,15 +133,15 @@ fn name(row: &Row, wire: Wire, case: &str) -> String {
 }
 
 fn who(ask: &Ask) -> &'static str {
-    // Sessions are begun by the operator.
+    // The operator starts the sessions.
     ask.who.unwrap_or("operate")
 }
 
-fn call(world: &World<'_>, row: &Row, wire: Wire, ask: &Ask, more: &[(&'static str, &str)]) -> Came {
+fn call(world: &World<'_>, row: &Row, wire: Wire, ask: &Ask, more: &[(&'static str, &str)]) -> CallResult {
     world.call(row.rpc, world.leader, wire, ask, more)
 }
 
-/// It is done, answered as the contract says, and in the trail.
+/// The call succeeds, its response follows the contract, and it is audited.
 fn success(world: &World<'_>, row: &Row, wire: Wire) {
     let (of, ask) = (name(row, wire, "success"), (row.ask)(world));
     let came = call(world, row, wire, &ask, &[]);
@@ -151,7 +151,7 @@ fn success(world: &World<'_>, row: &Row, wire: Wire) {
             assert!(reply.is_ok() && reply.status == 200, "{of}: {reply:?}");
             assert_eq!(reply.grpc, (!wire.is_rest()).then_some(0), "{of}");
         }
-        // Until its time was over.
+        // A watch runs until its timeout.
         Form::Events => {
             let begun = reply.text.contains("begun") || reply.text.contains(wire.label());
             assert!(begun && reply.status == 200, "{of}: {reply:?}");
@@ -175,7 +175,7 @@ fn success(world: &World<'_>, row: &Row, wire: Wire) {
     expect_success(world, row, wire, of, &ask, &came);
 }
 
-fn expect_success(world: &World<'_>, row: &Row, wire: Wire, of: String, ask: &Ask, came: &Came) {
+fn expect_success(world: &World<'_>, row: &Row, wire: Wire, of: String, ask: &Ask, came: &CallResult) {
     let trail = match row.trails {
         Trails::Record => Trail::Record("APPLIED", ask.target.clone(), ""),
         Trails::Counted => Trail::Nothing,
@@ -183,7 +183,7 @@ fn expect_success(world: &World<'_>, row: &Row, wire: Wire, of: String, ask: &As
     world.expect(of, row.rpc, wire, who(ask), came, trail);
 }
 
-/// An ETag that the record has not: refused, with the one that it has.
+/// A stale ETag is refused, and the refusal names the current one.
 fn stale_etag(world: &World<'_>, row: &Row, wire: Wire) {
     let (of, ask) = (name(row, wire, "stale ETag"), (row.ask)(world));
     let given = if wire.is_rest() {
@@ -214,7 +214,7 @@ fn stale_etag(world: &World<'_>, row: &Row, wire: Wire) {
     }
 }
 
-/// A key that was used: the first answer again, and nothing twice.
+/// A reused idempotency key returns the first response, and applies nothing twice.
 fn replay(world: &World<'_>, row: &Row, wire: Wire) {
     let (of, ask) = (name(row, wire, "replay"), (row.ask)(world));
     if row.replay != Case::Runs {
@@ -231,13 +231,13 @@ fn replay(world: &World<'_>, row: &Row, wire: Wire) {
     expect_success(world, row, wire, of.clone(), &ask, &first);
     let again = send();
     if row.rpc == "LeavePeer" {
-        // The first call ended the secret.
+        // The first call invalidated the secret.
         refused(&of, &again, "unauthenticated");
         return;
     }
     assert!(again.reply.is_ok(), "{of}: {:?}", again.reply);
     assert_eq!(again.reply.header("mesh-replayed"), "true", "{of}: {:?}", again.reply);
-    // What is no record is shown as it is now.
+    // A response that is not a record shows the current state.
     if method(row.rpc).output.get_field_by_name("etag").is_some() {
         assert_eq!(timeless(&again.reply.json), timeless(&first.reply.json), "{of}");
         assert_eq!(again.reply.etag(), first.reply.etag(), "{of}");
@@ -253,7 +253,7 @@ fn replay(world: &World<'_>, row: &Row, wire: Wire) {
     );
 }
 
-/// A rule stands against it: its name, what was measured, the limit, and how to go on.
+/// A failed precondition returns the rule's name, the measured value, the limit and a hint.
 fn rule(world: &World<'_>, row: &Row, wire: Wire) {
     let Rule::By(ask, code, noted) = row.rule else { return };
     let (of, ask) = (name(row, wire, "failed precondition"), ask(world));
@@ -272,7 +272,7 @@ fn rule(world: &World<'_>, row: &Row, wire: Wire) {
     }
 }
 
-/// Nothing happens, and what would is said.
+/// A dry run changes nothing, and returns what the commit would do.
 fn dry_run(world: &World<'_>, row: &Row, wire: Wire) {
     let (of, ask) = (name(row, wire, "dry run"), (row.ask)(world));
     let send = |ask: &Ask| call(world, row, wire, ask, &[("mesh-dry-run", "true")]);
@@ -286,9 +286,9 @@ fn dry_run(world: &World<'_>, row: &Row, wire: Wire) {
         Case::Refused(_) => return not_taken(world, row, wire, of, &ask, send(&ask)),
         Case::Void(_) => return,
     }
-    // It is refused as the commit would be, and neither is that in the trail.
+    // A dry run is refused like the commit, and is not audited either.
     if let Rule::By(ask, code, _) = row.rule {
-        let (of, ask) = (name(row, wire, "dry run of what a rule stands against"), ask(world));
+        let (of, ask) = (name(row, wire, "dry run with a failed precondition"), ask(world));
         let came = send(&ask);
         refused(&of, &came, code);
         measured(&of, &came);
@@ -296,13 +296,13 @@ fn dry_run(world: &World<'_>, row: &Row, wire: Wire) {
     }
 }
 
-/// What a verb does not take is refused, never ignored.
-fn not_taken(world: &World<'_>, row: &Row, wire: Wire, of: String, ask: &Ask, came: Came) {
+/// An option that a verb does not support is refused, never ignored.
+fn not_taken(world: &World<'_>, row: &Row, wire: Wire, of: String, ask: &Ask, came: CallResult) {
     refused(&of, &came, "invalid_argument");
     world.expect(of, row.rpc, wire, who(ask), &came, Trail::Nothing);
 }
 
-fn refused<'a>(of: &str, came: &'a Came, code: &str) -> &'a serde_json::Value {
+fn refused<'a>(of: &str, came: &'a CallResult, code: &str) -> &'a serde_json::Value {
     let reply = &came.reply;
     assert_eq!(reply.code(), code, "{of}: {reply:?}");
     let kind = Code::of(code);
@@ -324,7 +324,7 @@ fn refused<'a>(of: &str, came: &'a Came, code: &str) -> &'a serde_json::Value {
     &reply.json
 }
 
-fn measured(of: &str, came: &Came) {
+fn measured(of: &str, came: &CallResult) {
     for member in ["measured", "limit"] {
         assert!(
             !came.reply.str(member).is_empty(),
@@ -334,29 +334,36 @@ fn measured(of: &str, came: &Came) {
     }
 }
 
-/// Each verb, asked for by everybody who may not, at every node, and by nobody.
+/// Calls each verb without a credential, and at every node with each scope that is too low.
 fn scopes(world: &World<'_>, table: &[Row]) {
     let mut asked = Vec::new();
     for row in table {
         for wire in WIRES {
-            let nobody = Ask {
+            let anonymous = Ask {
                 who: None,
                 ..lacking(row, "read")
             };
-            let came = world.call(row.rpc, world.leader, wire, &nobody, &[]);
+            let came = world.call(row.rpc, world.leader, wire, &anonymous, &[]);
             assert_eq!(
                 came.reply.code(),
                 "unauthenticated",
                 "{}: {:?}",
-                name(row, wire, "nobody"),
+                name(row, wire, "anonymous"),
                 came.reply
             );
-            world.expect(name(row, wire, "nobody"), row.rpc, wire, "read", &came, Trail::Nothing);
+            world.expect(
+                name(row, wire, "anonymous"),
+                row.rpc,
+                wire,
+                "read",
+                &came,
+                Trail::Nothing,
+            );
             // An admin may join any service.
             let needed = Some(method(row.rpc).scope)
                 .filter(|scope| *scope != Scope::Join)
                 .unwrap_or(Scope::Admin);
-            // What a peer may do, nobody else may.
+            // Only peers may call the methods of the peer scope.
             let lacks = |holds: &str| needed == Scope::Peer || Scope::parse(holds).unwrap() < needed;
             let below = PEOPLE.iter().filter(|(_, holds)| lacks(holds));
             asked.extend(below.map(|(who, _)| (row, wire, *who)));
@@ -383,7 +390,7 @@ fn missing(world: &World<'_>, row: &Row, wire: Wire, who: &'static str, node: u6
     world.expect_refusal(row.rpc, who, "scope_missing");
 }
 
-/// A request that gets no further than to who asks: only what its path is made of.
+/// Returns a request with only the fields of its path. That is enough to reach the scope check.
 fn lacking(row: &Row, who: &'static str) -> Ask {
     let fields: Vec<_> = method(row.rpc)
         .input
@@ -395,10 +402,10 @@ fn lacking(row: &Row, who: &'static str) -> Ask {
         "JoinPeer" => serde_json::json!({ "service": "unknown" }),
         "AddMember" | "InviteMember" => serde_json::json!({ "id": 77 }),
         _ if fields.iter().any(|field| field == "shard") && !method(row.rpc).form.is_stream() => {
-            serde_json::json!({ "namespace": "nobody", "shard": 0 })
+            serde_json::json!({ "namespace": "absent", "shard": 0 })
         }
         _ if fields.iter().any(|field| field == "id") && !method(row.rpc).form.is_stream() => {
-            serde_json::json!({ "id": "nobody" })
+            serde_json::json!({ "id": "absent" })
         }
         _ => serde_json::json!({}),
     };

@@ -1,4 +1,4 @@
-//! The table: what each verb is asked, what its trail says, and which cases it has not, with why.
+//! The table of verbs: each verb's request, its audit record, and the cases that it omits, with reasons.
 
 use std::time::Duration;
 
@@ -11,22 +11,22 @@ use super::{
 };
 use crate::e2e::world::{SOON, registration, unique};
 
-/// Whether a verb has a case.
+/// The handling of one case by a verb.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Case {
     Runs,
-    /// It has not, and says so: whoever asks for it is refused with `invalid_argument`, and nothing happens.
+    /// The verb does not support it. Such a request is refused with `invalid_argument` and changes nothing.
     Refused(&'static str),
-    /// There is nothing that it could be about.
+    /// The case does not apply to the verb.
     Void(&'static str),
 }
 
-/// What the trail has of a request that a rule stands against.
+/// The audit record of a request whose precondition fails.
 #[derive(Clone, Copy, Debug)]
 pub enum Noted {
     /// A rejected command, with this code.
     Rejected(&'static str),
-    /// A refusal, as it never became a command.
+    /// A refusal, because the request never became a command.
     Refusal,
 }
 
@@ -37,19 +37,19 @@ pub enum Rule {
     None(&'static str),
 }
 
-/// What the trail has of a success.
+/// The audit record of a success.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trails {
     /// A record of its own.
     Record,
-    /// None: it is counted and logged.
+    /// No record: the request is only counted and logged.
     Counted,
 }
 
 /// One verb.
 pub struct Row {
     pub rpc: &'static str,
-    /// Makes what a call needs, and answers the call. Each call has its own.
+    /// Creates what one call needs, and returns its request. Calls share nothing.
     pub ask: fn(&World<'_>) -> Ask,
     pub trails: Trails,
     pub stale_etag: Case,
@@ -61,10 +61,10 @@ pub struct Row {
 }
 
 const READS: &str = "it reads, and changes nothing";
-const NO_ETAG: &str = "what it changes is no record, and has no ETag";
-const SESSION: &str = "a session is of one browser: a second one does no harm, and there is nothing to look at before";
+const NO_ETAG: &str = "it changes no record, so there is no ETag";
+const SESSION: &str = "a session belongs to one browser: a second one is harmless, and there is nothing to preview";
 
-/// A read.
+/// Returns the row of a read.
 pub fn read(rpc: &'static str, ask: fn(&World<'_>) -> Ask) -> Row {
     Row {
         rpc,
@@ -78,7 +78,7 @@ pub fn read(rpc: &'static str, ask: fn(&World<'_>) -> Ask) -> Row {
     }
 }
 
-/// A command of the mesh: it has everything.
+/// Returns the row of a mesh command, which has every case.
 pub fn command(rpc: &'static str, ask: fn(&World<'_>) -> Ask, rule: Rule) -> Row {
     Row {
         rpc,
@@ -92,7 +92,7 @@ pub fn command(rpc: &'static str, ask: fn(&World<'_>) -> Ask, rule: Rule) -> Row
     }
 }
 
-/// A change of the nodes.
+/// Returns the row of a membership change.
 fn nodes(rpc: &'static str, ask: fn(&World<'_>) -> Ask, rule: fn(&World<'_>) -> Ask, code: &'static str) -> Row {
     Row {
         stale_etag: Case::Refused(NO_ETAG),
@@ -100,7 +100,7 @@ fn nodes(rpc: &'static str, ask: fn(&World<'_>) -> Ask, rule: fn(&World<'_>) -> 
     }
 }
 
-/// What changes no record of the mesh's, and is no mutation by the contract.
+/// Returns the row of a verb that changes no mesh record, and that the contract does not mark as a mutation.
 fn aside(rpc: &'static str, ask: fn(&World<'_>) -> Ask, why: &'static str) -> Row {
     Row {
         rpc,
@@ -118,7 +118,7 @@ pub fn nothing(_: &World<'_>) -> Ask {
     Ask::new(json!({}), "")
 }
 
-/// A command that says at which revision it was thought of, which is long past.
+/// Adds an outdated `ifRevision` to a request.
 pub fn outdated(ask: Ask) -> Ask {
     ask.and(json!({ "ifRevision": 1 }))
 }
@@ -186,7 +186,7 @@ fn reads() -> Vec<Row> {
     ]
 }
 
-/// A watch for a moment.
+/// Returns the request for a short watch.
 fn watched(_: &World<'_>) -> Ask {
     Ask::new(json!({}), "").with("mesh-timeout", "5s")
 }
@@ -212,7 +212,7 @@ fn of_peer(id: &str) -> Ask {
     Ask::new(json!({ "id": id }), format!("peer/{id}"))
 }
 
-/// A drain under way.
+/// Starts a drain, and returns the peer and the operation.
 fn drained(world: &World<'_>) -> (String, String) {
     let peer = world.peer();
     let drained = world.make("admin", "DrainPeer", json!({ "id": peer })).ok();
@@ -224,7 +224,7 @@ fn running(world: &World<'_>) -> String {
     drained(world).1
 }
 
-/// A peer that alone bears a label.
+/// Gives a new peer a unique label, and returns its selector.
 fn labelled(world: &World<'_>) -> String {
     let (peer, label) = (world.peer(), unique("group"));
     world
@@ -299,7 +299,7 @@ fn peers() -> Vec<Row> {
             Rule::By(|world| outdated(of_peer(&world.peer())), "revision_mismatch", OUTDATED),
         ),
         Row {
-            stale_etag: Case::Refused("it begins an operation on several records, of which none is meant"),
+            stale_etag: Case::Refused("it starts an operation on several records, so no single ETag applies"),
             ..command(
                 "DrainPeers",
                 |world| {
@@ -308,7 +308,7 @@ fn peers() -> Vec<Row> {
                 },
                 Rule::By(
                     |_| {
-                        let selector = format!("group={}", unique("nobody"));
+                        let selector = format!("group={}", unique("absent"));
                         Ask::new(json!({ "selector": selector }), format!("peers/{selector}"))
                     },
                     "nothing_selected",
@@ -336,7 +336,7 @@ fn of_operation(id: &str) -> Ask {
     Ask::new(json!({ "id": id }), format!("operation/{id}"))
 }
 
-/// A forced drain that waits for a second person.
+/// Requests a forced drain, and returns the id of its pending approval.
 fn staged(world: &World<'_>, requester: &str) -> String {
     let peer = world.peer();
     let forced = json!({ "id": peer, "force": true, "confirm": peer, "reason": "a test" });
@@ -381,7 +381,7 @@ fn approvals() -> Vec<Row> {
     ]
 }
 
-/// A cluster that follows nobody yet.
+/// Creates a passive cluster without replication, and returns its id.
 fn passive(world: &World<'_>) -> String {
     let id = unique("cluster");
     world
@@ -413,7 +413,7 @@ fn clusters() -> Vec<Row> {
         ),
         command(
             "PromoteCluster",
-            // The one that is active: there is no other that could be, in a mesh of one.
+            // Promotes the active cluster, because no other cluster of this mesh can be promoted.
             |_| of_cluster("dev-1"),
             Rule::By(
                 |world| of_cluster(&passive(world)),
@@ -441,7 +441,7 @@ fn of_mesh(world: &World<'_>, request: serde_json::Value) -> Ask {
     Ask::new(request, format!("mesh/{}", world.mesh.info().mesh))
 }
 
-/// The revision of the newest settings.
+/// Returns the revision of the newest settings.
 fn settled(world: &World<'_>) -> u64 {
     let config = world.make("admin", "GetConfig", json!({})).ok();
     config.json["changedRevision"].as_u64().unwrap()
@@ -479,7 +479,7 @@ fn settings() -> Vec<Row> {
         ),
         command(
             "FinalizeUpgrade",
-            // To where it is: there is no higher one.
+            // Finalizes to the current level, because there is no higher one.
             |world| {
                 let status = world.make("admin", "GetUpgrade", json!({})).ok();
                 of_mesh(world, json!({ "to": status.json["featureLevel"] }))
@@ -493,7 +493,7 @@ fn settings() -> Vec<Row> {
     ]
 }
 
-/// An id that no node has.
+/// Returns an id that no node has.
 fn fresh_node() -> u64 {
     unique("").trim_start_matches('-').parse::<u64>().unwrap() + 1_000
 }
@@ -502,7 +502,7 @@ fn of_member(id: u64) -> Ask {
     Ask::new(json!({ "id": id }), format!("member/{id}"))
 }
 
-/// A member that does not vote, and that nobody has heard of.
+/// Adds a learner that never connects, and returns its id.
 fn learner(world: &World<'_>) -> u64 {
     let id = fresh_node();
     let add = json!({ "id": id, "api": "127.0.0.1:1", "raft": "127.0.0.1:2" });
@@ -510,18 +510,18 @@ fn learner(world: &World<'_>) -> u64 {
     id
 }
 
-/// One that stays.
+/// Returns a shared learner that no case removes.
 fn lagging(world: &World<'_>) -> u64 {
     *world.learner.get_or_init(|| learner(world))
 }
 
-/// Waits for the alarm of the node that says that its disk is full.
+/// Waits for the alarm of the node whose disk counts as full.
 fn alarmed(world: &World<'_>) -> Ask {
     let node = world.full;
     let is_up = || {
         let alarms = world.make("admin", "ListAlarms", json!({})).ok();
         let mut items = alarms.json["items"].as_array().unwrap().iter();
-        // What the cluster has agreed on says since when.
+        // Only a replicated alarm has `since`.
         items.any(|alarm| alarm["node"] == node && alarm["name"] == "NOSPACE" && alarm["since"].is_string())
     };
     wait_until(SOON, "the alarm", is_up).unwrap();
@@ -548,7 +548,7 @@ fn members() -> Vec<Row> {
         ),
         nodes(
             "PromoteMember",
-            // A voter stays one: `growing` promotes new ones, which takes a node.
+            // Promotes an existing voter. `growing` promotes real learners, which needs a running node.
             |_| of_member(1),
             |world| of_member(lagging(world)),
             "learner_lagging",
@@ -556,7 +556,7 @@ fn members() -> Vec<Row> {
         nodes("RemoveMember", |world| of_member(learner(world)), unknown, "not_found"),
         nodes(
             "TransferLeadership",
-            // It stays where it is: the rest of the table goes on meanwhile.
+            // Transfers to the current leader, because other rows run meanwhile.
             |world| {
                 let led = world.leader;
                 Ask::new(json!({ "to": led }), format!("member/{led}"))
@@ -574,7 +574,7 @@ fn members() -> Vec<Row> {
             "not_found",
         ),
         Row {
-            rule: Rule::None("a filter is good or it is not"),
+            rule: Rule::None("a filter is only validated"),
             ..aside(
                 "SetLogLevel",
                 |world| {
@@ -583,13 +583,13 @@ fn members() -> Vec<Row> {
                         format!("node/{}", world.leader),
                     )
                 },
-                "it is one node's own, ends by itself, and can be set again",
+                "it is local to one node, expires, and can be set again",
             )
         },
     ]
 }
 
-/// A request by way of a browser's session, which was begun for it.
+/// Starts a browser session, and returns a request that uses it.
 fn session(world: &World<'_>, target: &str) -> Ask {
     let begun = world
         .make("operate", "BeginSession", json!({ "lifetime": "120s" }))

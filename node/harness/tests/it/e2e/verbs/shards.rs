@@ -1,7 +1,7 @@
 //! The rows of namespaces and shards.
 //!
-//! Shards that rest are owned by peers that nobody hears of; those that are on their way by two that send heartbeats, so that
-//! a move waits for them.
+//! The peers of `rests` send no heartbeats, so their shards move at once. The two peers of `acts` send heartbeats, so a
+//! move waits for them.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -18,12 +18,12 @@ use crate::e2e::{
     world::{SOON, admin, unique},
 };
 
-/// Enough for one of its own for each call.
+/// Enough for each call to use its own shard.
 const SHARDS: u32 = 2_048;
 /// The peer that acknowledges.
 pub const TARGET: &str = "acts-2";
 
-/// What the rows are about.
+/// The peers and namespaces that the rows need.
 pub struct Prepared {
     pub alive: Alive,
     next: AtomicU32,
@@ -65,13 +65,13 @@ impl Prepared {
     }
 }
 
-/// Makes something, also where a node was started again a moment ago and the others elect.
+/// Creates a record. Retries, because a restarted node may have caused an election.
 pub fn make(admin: &Caller, rpc: &str, request: &Value) {
     let is_made = || {
         let made = admin.call(rpc, request.clone());
         made.is_ok() || made.code() == "already_exists"
     };
-    wait_until(SOON, "what the rows are about", is_made).unwrap();
+    wait_until(SOON, "the rows' fixtures", is_made).unwrap();
 }
 
 fn of_shard(namespace: &str, shard: u32) -> Ask {
@@ -79,19 +79,19 @@ fn of_shard(namespace: &str, shard: u32) -> Ask {
     Ask::new(request, format!("shard/{namespace}/{shard}"))
 }
 
-/// A shard of its own.
+/// Returns a request for an unused shard of `rests`.
 fn resting(world: &World<'_>) -> Ask {
     of_shard("rests", world.shards.next())
 }
 
-/// The same, once that has been done with it.
+/// Applies `rpc` to an unused shard, and returns a request for that shard.
 fn held(world: &World<'_>, rpc: &str) -> Ask {
     let ask = resting(world);
     world.make("admin", rpc, ask.request.clone()).ok();
     ask
 }
 
-/// A shard on its way to [`TARGET`], and what it is.
+/// Starts moving a shard to [`TARGET`]. Returns a request for the shard, and its record.
 fn moving(world: &World<'_>) -> (Ask, Value) {
     loop {
         let ask = of_shard("acts", world.shards.next());
@@ -106,7 +106,7 @@ fn moving(world: &World<'_>) -> (Ask, Value) {
     }
 }
 
-/// Under a token that is ahead of the shard's by so much.
+/// Returns an acknowledgement whose token is `ahead` epochs past the shard's.
 fn acknowledgment(world: &World<'_>, ahead: u64) -> Ask {
     let (ask, shard) = moving(world);
     let epoch = shard["token"]["shardEpoch"].as_u64().unwrap() + ahead;
@@ -120,7 +120,7 @@ fn of_namespace(id: &str) -> Ask {
     Ask::new(json!({ "id": id }), format!("namespace/{id}"))
 }
 
-/// A namespace of its own that is whole.
+/// Creates a namespace, waits until it is active, and returns a request for it.
 fn whole(world: &World<'_>) -> Ask {
     let id = unique("verb");
     let made = json!({ "id": id, "shards": 1, "selector": "of=rests" });
@@ -240,7 +240,7 @@ pub fn shards() -> Vec<Row> {
     ]
 }
 
-/// A move of a shard that rests, to its owner or to another one.
+/// Returns a request to move a shard of `rests`: to its owner if `there` is true, else to the other peer.
 fn moved(world: &World<'_>, there: bool) -> Ask {
     let ask = resting(world);
     let owner = world

@@ -1,4 +1,4 @@
-//! What the table of verbs is run against: a mesh, the ways to it, and what is noted of every call for the end.
+//! The environment of the table of verbs: a mesh, the routes to it, and the expectations that are checked at the end.
 
 use std::{
     collections::BTreeMap,
@@ -24,7 +24,7 @@ use crate::e2e::{
 /// Both forms of the API over both versions of HTTP.
 pub const WIRES: [Wire; 4] = [Wire::H2, Wire::Grpc, Wire::H3, Wire::GrpcH3];
 
-/// Who there is, with what they hold at most.
+/// The principals, each with its highest scope.
 pub const PEOPLE: [(&str, &str); 4] = [
     ("read", "mesh.read"),
     ("observe", "mesh.observe"),
@@ -32,24 +32,24 @@ pub const PEOPLE: [(&str, &str); 4] = [
     ("admin", "mesh.admin"),
 ];
 
-/// A mesh, and what was sent to it.
+/// A mesh, and a record of the calls that were sent to it.
 pub struct World<'a> {
     pub mesh: &'a Mesh,
     pub leader: u64,
-    /// A node that says that its disk is full.
+    /// A node that reports a full disk.
     pub full: u64,
-    /// A member that does not vote, and that nobody has heard of.
+    /// A learner that never connects.
     pub learner: OnceLock<u64>,
-    /// The only ways to the nodes that HTTP/3 is sent over: TCP does not go there.
+    /// UDP-only relays to the nodes. All HTTP/3 calls use them, so none can fall back to TCP.
     ways: BTreeMap<u64, UdpOnly>,
     tls: Tls,
     subjects: BTreeMap<&'static str, String>,
     sent: Mutex<BTreeMap<Counted, u64>>,
     expected: Mutex<Vec<Expected>>,
     refusals: Mutex<BTreeMap<Refused, u64>>,
-    /// How many cases failed.
+    /// Number of failed cases.
     pub failed: AtomicU64,
-    /// Shards to do something with.
+    /// Shards for the cases to use.
     pub shards: Prepared,
     pub plans: PlanFixture,
 }
@@ -60,7 +60,7 @@ type Counted = (String, &'static str, &'static str);
 /// A line of `audit.refusals`: actor, action, code.
 pub type Refused = (String, String, String);
 
-/// What the trail has to have of one request.
+/// The expected audit record of one request.
 #[derive(Debug)]
 pub struct Expected {
     pub of: String,
@@ -71,23 +71,23 @@ pub struct Expected {
     pub trail: Trail,
 }
 
-/// What the trail has to have.
+/// An expectation about the audit trail.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Trail {
     /// One record: outcome, target, code.
     Record(&'static str, String, &'static str),
-    /// Nothing: nothing was changed, or it is counted and logged only.
+    /// No record: the request changed nothing, or is only counted and logged.
     Nothing,
 }
 
-/// One call: what is asked, of what, and as whom.
+/// One call: its request, its target and its principal.
 #[derive(Clone, Debug)]
 pub struct Ask {
     pub request: Value,
-    /// What the trail names; `{id}` stands for the id in the answer.
+    /// The target in the audit record. `{id}` stands for the id in the response.
     pub target: String,
     pub headers: Vec<(&'static str, String)>,
-    /// Whose token is shown, if any is.
+    /// The principal whose token is sent, if any.
     pub who: Option<&'static str>,
 }
 
@@ -111,7 +111,7 @@ impl Ask {
         self
     }
 
-    /// The same with other fields.
+    /// Adds fields to the request.
     pub fn and(mut self, more: Value) -> Self {
         let fields = self.request.as_object_mut().unwrap();
         fields.extend(more.as_object().unwrap().clone());
@@ -119,8 +119,8 @@ impl Ask {
     }
 }
 
-/// What came of a call, whatever it is made of.
-pub struct Came {
+/// The response to a call, with its request id.
+pub struct CallResult {
     pub request_id: String,
     pub reply: Reply,
 }
@@ -155,7 +155,7 @@ impl<'a> World<'a> {
         world
     }
 
-    /// A caller of a node, over UDP alone where it speaks HTTP/3. Whoever is asked carries what only the leader does.
+    /// Returns a caller of a node, with forwarding turned on. HTTP/3 goes through the UDP-only relay.
     pub fn at(&self, node: u64, wire: Wire) -> Caller {
         let api = match wire {
             Wire::H3 | Wire::GrpcH3 => format!("https://{}", self.ways[&node].address),
@@ -164,14 +164,14 @@ impl<'a> World<'a> {
         Caller::new(&api, wire, self.tls.clone()).with("mesh-route", "forward")
     }
 
-    /// Prepares something: nothing of it is looked at at the end.
+    /// Makes a set-up call. It is not checked at the end.
     #[track_caller]
     pub fn make(&self, who: &str, rpc: &str, request: Value) -> Reply {
         let token = self.mesh.info().tokens.by_name()[who];
         self.at(self.leader, Wire::H2).bearer(token).call(rpc, request)
     }
 
-    /// A peer of its own.
+    /// Registers a new peer, and returns its id.
     pub fn peer(&self) -> String {
         let id = unique("verb");
         register(self.mesh, &id);
@@ -182,8 +182,8 @@ impl<'a> World<'a> {
         &self.subjects[who]
     }
 
-    /// Calls a method, whatever it answers, and counts that.
-    pub fn call(&self, rpc: &str, node: u64, wire: Wire, ask: &Ask, more: &[(&'static str, &str)]) -> Came {
+    /// Calls a method and counts the call. Does not check the response.
+    pub fn call(&self, rpc: &str, node: u64, wire: Wire, ask: &Ask, more: &[(&'static str, &str)]) -> CallResult {
         let method = method(rpc);
         let request_id = unique("verbs-request");
         let mut at = self.at(node, wire).with("mesh-request-id", &request_id);
@@ -209,11 +209,11 @@ impl<'a> World<'a> {
             Form::Message => at.call(rpc, ask.request.clone()),
             Form::Download | Form::Events => stream(&at, rpc, &ask.request),
         };
-        Came { request_id, reply }
+        CallResult { request_id, reply }
     }
 
-    /// Notes what the trail has to have of a call that was made by `who`.
-    pub fn expect(&self, of: String, rpc: &str, wire: Wire, who: &str, came: &Came, trail: Trail) {
+    /// Records the expected audit record of a call by `who`.
+    pub fn expect(&self, of: String, rpc: &str, wire: Wire, who: &str, came: &CallResult, trail: Trail) {
         let trail = match trail {
             Trail::Record(outcome, target, code) => {
                 Trail::Record(outcome, target.replace("{id}", came.reply.str("id")), code)
@@ -230,7 +230,7 @@ impl<'a> World<'a> {
         });
     }
 
-    /// Notes that the trail has to have one more refusal.
+    /// Records that the trail must have one more refusal.
     pub fn expect_refusal(&self, rpc: &str, who: &str, code: &str) {
         let key = (
             self.subject(who).to_owned(),
@@ -240,7 +240,7 @@ impl<'a> World<'a> {
         *lock(&self.refusals).entry(key).or_default() += 1;
     }
 
-    /// Waits until the trail has every refusal that was noted.
+    /// Waits until the trail has every expected refusal.
     pub fn refusals_are_there(&self) {
         let mut seen = BTreeMap::new();
         let wanted = lock(&self.refusals).clone();
@@ -257,7 +257,7 @@ impl<'a> World<'a> {
         all.unwrap_or_else(|error| panic!("{error}: {missing:?}"));
     }
 
-    /// Holds the trail against what was noted: one record for each call, with who, what, how and what came of it.
+    /// Checks that the trail has one record per call, with the expected actor, action, transport and outcome.
     pub fn trail_is_as_expected(&self) {
         let mut by_request: BTreeMap<String, Vec<AuditRecord>> = BTreeMap::new();
         for record in audit(self.mesh) {
@@ -290,7 +290,7 @@ impl<'a> World<'a> {
         );
     }
 
-    /// Holds the nodes' own count of requests against what was sent, above all that what came over UDP is HTTP/3.
+    /// Compares the nodes' request metrics with the calls that were sent. Calls over UDP must be counted as HTTP/3.
     pub fn everything_was_counted(&self) {
         let mut counted: BTreeMap<Counted, u64> = BTreeMap::new();
         for node in self.mesh.ids() {
@@ -328,7 +328,7 @@ fn told(record: &AuditRecord) -> (String, String, String, String, String, String
     )
 }
 
-/// How often each refusal is in the trail.
+/// Returns the count of each refusal in the trail.
 fn recorded_refusals(mesh: &Mesh) -> BTreeMap<Refused, u64> {
     let mut seen: BTreeMap<Refused, u64> = BTreeMap::new();
     let client = crate::e2e::world::client(mesh, "observe");
@@ -358,7 +358,7 @@ fn recorded_refusals(mesh: &Mesh) -> BTreeMap<Refused, u64> {
     }
 }
 
-/// A method whose answer is a stream, read to its end.
+/// Calls a streaming method, and reads the stream to its end.
 fn stream(at: &Caller, rpc: &str, request: &Value) -> Reply {
     let method = method(rpc);
     if at.wire.is_rest() {
