@@ -4,11 +4,11 @@
 #
 #   scripts/clients.sh [SET...]     installs these sets, or all; exits 1 with the reason if one cannot be installed
 #
-#   api          Python's gRPC, protobuf and HTTP/3
-#   contract     schemathesis and an OpenAPI validator
-#   python       openapi-python-client
-#   sdk          the dependencies, build tools, type stubs and pytest for api/python
-#   typescript   openapi-typescript, openapi-fetch, the compiler and Biome
+#   - api          Python's gRPC, protobuf and HTTP/3
+#   - contract     schemathesis and an OpenAPI validator
+#   - python       openapi-python-client
+#   - sdk          the dependencies, build tools, type stubs and pytest for api/python
+#   - typescript   openapi-typescript, openapi-fetch, the compiler and Biome
 #
 # ./check runs this before the tests. If a set cannot be installed, it leaves out that set's tests and lists the reason.
 set -euo pipefail
@@ -24,14 +24,14 @@ missing() {
 install_pip() {
     local list=$here/clients/$1.txt into=$cache/$1
     cmp -s "$list" "$into/installed.txt" && return
-    command -v python3 >/dev/null || missing "there is no python3"
+    command -v python3 >/dev/null || missing "cannot find python3"
     python3 -c "import sys; sys.exit(sys.version_info < (3, $2))" || missing "python3 is older than 3.$2"
     echo "clients: fetching $1 into $into" >&2
     rm -rf "$into"
     python3 -m venv "$into" >&2 || missing "Python cannot make a virtual environment (Debian: apt-get install python3-venv)"
     if ! timeout 300 "$into/bin/pip" install -q --disable-pip-version-check --only-binary :all: -r "$list" >&2; then
         rm -rf "$into"
-        missing "pip could not bring what $list names"
+        missing "pip could not install the packages of $list"
     fi
     cp "$list" "$into/installed.txt"
 }
@@ -66,7 +66,7 @@ install_npm() {
 }
 
 check_curl() {
-    { command -v curl >/dev/null && curl --version | grep -q HTTP2; } || missing "there is no curl that speaks HTTP/2"
+    { command -v curl >/dev/null && curl --version | grep -q HTTP2; } || missing "cannot find a curl with HTTP/2 support"
     [[ $(printf '%s\n' 7.84 "$(curl --version | sed -n '1s/^curl \([0-9.]*\).*/\1/p')" | sort -V | head -n 1) == 7.84 ]] ||
         missing "curl is older than 7.84"
 }

@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
-"""Checks licences, bans and sources as deny.toml states them, where cargo-deny is not to be had.
+"""Checks licences, bans and sources against deny.toml. It is the fallback if cargo-deny is not installed.
 
-Reads the same deny.toml; the graph is what `cargo tree` resolves for the targets named there. It knows less than cargo-deny: no
-advisories, no yanked versions, and it believes the licence that a manifest states. Needs Python 3.11 (tomllib).
-Prints one line per violation and exits 1 where there is any.
+It takes the dependency graph from `cargo tree`, for the targets in deny.toml. Unlike cargo-deny, it checks no
+advisories or yanked versions, and it trusts the licence that a manifest states. Needs Python 3.11 (tomllib).
+Prints one line per violation and exits with 1 if there is any.
 """
 
 import re
@@ -22,7 +22,7 @@ def tokens(expression: str) -> list[str]:
 
 
 def satisfied(expression: str, allowed: set[str]) -> bool:
-    """True where the allowed licences fulfil the expression. AND binds closer than OR."""
+    """Returns True if the allowed licences satisfy the expression. AND binds tighter than OR."""
     rest = tokens(expression)
 
     def term() -> bool:
@@ -59,7 +59,7 @@ def satisfied(expression: str, allowed: set[str]) -> bool:
 
 
 def resolved(targets: list[str]) -> dict[str, str]:
-    """"name version" of every package in the graph, members aside, with the licence its manifest states."""
+    """Returns the stated licence of every external package in the graph, by "name version"."""
     command = ["cargo", "tree", "--locked", "--workspace", "-e", "normal,build,dev"]
     command += [word for target in targets for word in ("--target", target)]
     command += ["--prefix", "none", "--no-dedupe", "-f", "{p}|{l}"]
@@ -87,7 +87,7 @@ def violations(policy: dict) -> list[str]:
         except (ValueError, IndexError) as error:
             found.append(f"licence: {package} states {licence!r}, which is not an SPDX expression: {error}")
         if name in banned:
-            found.append(f"ban: {package} is banned by deny.toml (cargo tree -i {name} shows who wants it)")
+            found.append(f"ban: {package} is banned by deny.toml (cargo tree -i {name} shows what depends on it)")
     for package in tomllib.loads((ROOT / "Cargo.lock").read_text())["package"]:
         source = package.get("source")
         if source not in (None, CRATES_IO):
@@ -99,7 +99,7 @@ def violations(policy: dict) -> list[str]:
             for name, wanted in table.items():
                 if (wanted if isinstance(wanted, str) else wanted.get("version")) == "*":
                     found.append(f"wildcard: {manifest.relative_to(ROOT)} takes any version of {name}")
-    print(f"{len(packages)} packages looked at", file=sys.stderr)
+    print(f"{len(packages)} packages checked", file=sys.stderr)
     return found
 
 

@@ -2,8 +2,8 @@
 """Makes the files of a release that every later version has to read: node/harness/tests/released/<version>/.
 
 Run it once for each release, after scripts/released.sh, which builds that release's programs. They write everything here: a
-mesh is begun, every command is given once and refused once, and what it leaves behind is kept. Tests read the files and have
-no way to write them again; this script refuses to replace a folder that is there.
+mesh is created, every command is applied once and refused once, and the resulting files are kept. Tests only read the
+files. This script refuses to replace an existing folder.
 
   scripts/fixtures.py            takes about three minutes; needs Python 3.9, cargo and git
 """
@@ -38,11 +38,11 @@ TOKENS = {
     "observe": ("dora", "mesh.observe"),
     "read": ("erik", "mesh.read"),
 }
-# Nothing of the state is written to its store before a stop: a killed node's directory has every command in its log alone.
+# The state is flushed only at shutdown, so a killed node has every command only in its log.
 UNFLUSHED = {"MESHKIT_STORAGE__STATE_FLUSH_INTERVAL_MS": "3600000", "MESHKIT_STORAGE__STATE_FLUSH_BYTES": "4294967296"}
-# More than any disk has free: the node says that its disk is full.
+# More than any disk has free, so the node reports a full disk.
 FULL = {"MESHKIT_STORAGE__DISK_SOFT_BYTES": str(1 << 40)}
-# Every action that the trail of the first mesh has to hold; mesh.init is in the history that it lets go of.
+# The actions that the first mesh's trail must contain. mesh.init is in the compacted history.
 ACTIONS = """
 approvals.approve approvals.end approvals.reject audit.checkpoint audit.refusals backup.save clusters.apply
 clusters.demote clusters.promote config.rollback config.set history.compact leader.transfer members.add members.invite
@@ -187,7 +187,7 @@ class Caller:
         return False
 
     def events(self, path):
-        """The events of a watch up to the first progress: [name, token, data]."""
+        """Returns the events of a watch up to the first progress: [name, token, data]."""
         headers = {"Authorization": "Bearer " + (self.home / "admin.jwt").read_text().strip(), "Accept": "text/event-stream"}
         connection = http.client.HTTPSConnection("127.0.0.1", self.node.api, context=self.tls, timeout=30)
         events, event = [], {}
@@ -234,13 +234,13 @@ def active(call, namespace):
 
 
 def first_history(call):
-    """The oldest revisions, which are let go of."""
+    """Writes the oldest revisions, and compacts them."""
     call("PATCH", "config", {"settings": {"retention.idempotency_key": 60_000}, "reason": "a short memory"})
     call("POST", "peers", peer("oldest"))
     revision = call("GET", "status")["revision"]
     until("a checkpoint", lambda: call("GET", "history")["lastCheckpoint"] >= revision)
     call("POST", "history:compact", {"revision": revision}, refused="history_in_use")
-    say("waiting a minute, until the oldest history may go")
+    say("waiting a minute, until the oldest history can be compacted")
     time.sleep(62)
     call("POST", "history:compact", {"revision": call("GET", "history")["lastCheckpoint"] + 1, "reason": "room"})
 
@@ -250,13 +250,13 @@ def peers(call):
         call("POST", "peers", peer(f"edge-{number}", zone=zone, weight=100 + number, labels={"tier": "edge", "zone": zone},
                                    metadata={"rack": f"r{number}"}))
     call("POST", "peers", peer("edge-1"), refused="already_exists")
-    call("GET", "peers/nobody", refused="not_found")
-    call("DELETE", "peers/nobody", refused="not_found")
+    call("GET", "peers/absent", refused="not_found")
+    call("DELETE", "peers/absent", refused="not_found")
     call("PATCH", "peers/edge-1", {"labels": {"tier": "core"}, "removeLabels": ["zone"], "metadata": {"owner": "café ☕"}})
     call("PATCH", "peers/edge-1", {"weight": 250, "zone": "b", "endpoints": ["10.0.0.9:8443", "[::1]:8443"]})
     call("PATCH", "peers/edge-1", {"labels": {"a": "b"}}, headers={"If-Match": '"stale"'}, refused="etag_mismatch")
     call("POST", "peers/edge-1:cordon", {"ifRevision": 2}, refused="revision_mismatch")
-    # Retries: one applied, one answered again, one refused.
+    # Idempotency: the first request is applied, the second is replayed, and a different one is refused.
     key = {"Idempotency-Key": "restart-1"}
     for _ in range(2):
         call("POST", "peers/edge-2:cordon", {"reason": "fan", "ticket": "OPS-1"}, headers=key)
@@ -274,7 +274,7 @@ def peers(call):
         call("POST", f"peers/{name}:undrain", {})
     call("POST", "peers", peer("going"))
     call("DELETE", "peers/going?reason=gone")
-    # Without the scope: the trail is told in a batch.
+    # A missing scope. Such refusals are audited in batches.
     call("POST", "peers/edge-1:cordon", {}, who="read", refused="scope_missing")
 
 
@@ -308,7 +308,7 @@ def approvals(call):
     call("POST", f"approvals/{agreed}:approve", {"reason": "I smell it"}, who="admin2")
     call("POST", f"approvals/{rejected}:reject", {"reason": "steam"}, who="admin2")
     call("POST", f"approvals/{rejected}:approve", {}, who="admin2", refused="approval_finished")
-    # What it was to drain is another peer now.
+    # Changing the peer makes its pending approval stale.
     call("PATCH", "peers/edge-2", {"labels": {"seen": "yes"}})
     until("the end of a stale request", lambda: call("GET", f"approvals/{stale}")["status"] != "PENDING_APPROVAL")
     call("POST", "peers/edge-5:undrain", {})
@@ -336,7 +336,7 @@ def nodes(call):
 
 
 def shards(call, home, programs):
-    """Three peers that are there and acknowledge, and one that nobody hears of."""
+    """Runs the shard commands with three live peers that acknowledge, and one that sends no heartbeats."""
     for number in (1, 2, 3):
         call("POST", "peers", peer(f"data-{number}", labels={"of": "orders"}))
     call("POST", "peers", peer("silent", labels={"of": "silent"}))
@@ -363,7 +363,7 @@ def shards(call, home, programs):
         call("POST", "shards/quiet/1:pause", {}, refused="shard_transition")
         call("PATCH", "namespaces/orders", {"strategy": "RING", "replicas": 0, "movedPermilleMax": 1000, "reason": "plainer"})
         active(call, "orders")
-        # Its shards go to the others before it is drained.
+        # The drain first moves the peer's shards to the others.
         drained = call("POST", "peers/data-1:drain", {"reason": "disk"})
         operation_ends(call, drained["operation"])
         call("POST", "peers/data-1:undrain", {})
@@ -392,7 +392,7 @@ def shards(call, home, programs):
 
 
 def cancelled_move(call):
-    """Two peers that are there and never acknowledge."""
+    """Cancels a move between two live peers that never acknowledge."""
     names = ("slow-1", "slow-2")
     for name in names:
         call("POST", "peers", peer(name, labels={"of": "slow"}))
@@ -422,14 +422,14 @@ def joined(path, query):
 
 
 def positions(call):
-    """Cursors and watch tokens, what is asked with them, and what the release itself answers to them later."""
+    """Returns cursors and watch tokens with their requests, and then makes further changes."""
     cursors = []
     for path in LISTS:
         page = call("GET", joined(path, "limit=1"))
         assert page["nextCursor"], f"{path} has one page only: {page}"
         cursors.append({"path": joined(path, "limit=1"), "cursor": page["nextCursor"]})
     tokens = [{"path": path, "token": call.events(path)[-1][1]} for path in WATCHES]
-    # What happens behind them: each watch has something to tell.
+    # Later changes, so that each watch has events after its token.
     call("POST", "peers/edge-1:cordon", {"reason": "later"})
     call("POST", "peers/edge-1:uncordon", {})
     drained = call("POST", "peers/edge-2:drain", {"reason": "later"})
@@ -448,14 +448,14 @@ def answers(call, cursors, tokens):
         assert cursor["items"], cursor
     for token in tokens:
         events = call.events(joined(token["path"], "token=" + urllib.parse.quote(token["token"])))
-        # Tokens may look otherwise one day.
+        # The format of tokens may change.
         token["events"] = [[name, {**data, "token": ""}] for name, _, data in events if name in ("unit", "record")]
         assert token["events"], token
     return {"cursors": cursors, "tokens": tokens}
 
 
 def settled(call):
-    """Waits until the mesh has nothing more to do by itself."""
+    """Waits until the mesh's revision stops advancing."""
     def rests():
         before = call("GET", "status")["revision"]
         time.sleep(4)
@@ -472,7 +472,7 @@ def packed(out, name, content):
 
 
 def directory(out, name, home, parts):
-    """Part of the mesh's folder, as it is now."""
+    """Archives parts of the mesh's folder."""
     def plain(info):
         info.mtime, info.uid, info.gid, info.uname, info.gname = 0, 0, 0, "", ""
         return info
@@ -482,7 +482,7 @@ def directory(out, name, home, parts):
 
 
 def contract(out, home, sources):
-    """What the release says of itself."""
+    """Saves the release's description of its contract."""
     packed(out, "help.txt", (sources / "cli/tests/golden/help.txt").read_bytes())
     packed(out, "error_codes.txt", (sources / "api/server/tests/golden/error_codes.txt").read_bytes())
     packed(out, "openapi.json", (sources / "api/server/tests/golden/openapi.json").read_bytes())
@@ -491,7 +491,7 @@ def contract(out, home, sources):
 
 
 def build_programs(sources, commit):
-    """Programs against the release's SDK: a data-plane peer, and one that keeps a map of shards."""
+    """Builds two programs against the release's SDK: a data-plane peer, and one that saves a shard map."""
     archive = subprocess.run(["git", "-C", str(ROOT), "archive", commit], capture_output=True, check=True).stdout
     subprocess.run(["tar", "-x", "-C", str(sources)], input=archive, check=True)
     # As programs of the package and with the whole workspace's features, so that the external crates are those of this tree.
@@ -517,7 +517,7 @@ def alarm(call, node):
 
 
 def recovered(home, one, call):
-    """A second node joins, leads for a while and is lost with the first; the first goes on alone."""
+    """Adds a second node, lets it lead, loses it, and recovers the first node alone."""
     say("losing a quorum")
     one.start()
     until("the node after its end", call.is_ready)
@@ -553,7 +553,7 @@ def main():
     version, commit = (re.search(rf"^{name}=(\S+)$", release, re.M).group(1) for name in ("version", "commit"))
     out = ROOT / "node/harness/tests/released" / version
     if out.exists():
-        raise SystemExit(f"{out} is there: the files of a release are made once")
+        raise SystemExit(f"{out} already exists: the files of a release are made once")
     if not PROGRAMS.exists():
         raise SystemExit("run scripts/released.sh first")
     with tempfile.TemporaryDirectory(prefix="meshkit-fixtures-") as folder:
@@ -590,7 +590,7 @@ transport = "auto"
     call = Caller(home, one)
     until("the first node", call.is_ready)
     first_history(call)
-    say("giving every command")
+    say("running every command")
     peers(call)
     clusters_and_settings(call)
     approvals(call)
@@ -606,7 +606,7 @@ transport = "auto"
     trail = [json.loads(line) for line in open(home / "trail.jsonl")]
     missing = set(ACTIONS) - {line.get("record", {}).get("action") for line in trail}
     if missing:
-        raise SystemExit(f"no command did {', '.join(sorted(missing))}")
+        raise SystemExit(f"the trail lacks the actions {', '.join(sorted(missing))}")
     one.end(signal.SIGKILL)
     directory(made, "killed", home, ["node-1/data"])
     packed(made, "killed.backup", (home / "killed.backup").read_bytes())
@@ -624,7 +624,7 @@ transport = "auto"
     directory(made, "stopped", home, ["node-1/data"])
     for name in ("mesh.backup", "trail.jsonl", "checkpoint.json", "shards.map", "descriptors.bin"):
         packed(made, name, (home / name).read_bytes())
-    # The keys are of a mesh that is gone.
+    # These keys belong to a mesh that no longer exists.
     directory(made, "home", home, ["node-1/node.toml", "node-1/node.crt", "node-1/node.key", "ca.crt", "ca.key", "jwt.key", "jwt.pub",
                                    "context.toml", "join-3.token"])
 

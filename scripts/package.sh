@@ -3,10 +3,10 @@
 #
 #   scripts/package.sh [--programs DIR] [--out DIR] [--base IMAGE] [--fast]
 #
-#   --programs DIR   package the meshkit-node and mesh in DIR instead of building them
-#   --out DIR        write the files there, replacing those of an earlier run (default: target/packages)
-#   --base IMAGE     base of the container image (default: debian:12-slim)
-#   --fast           compress lightly and build no image, for tests
+#   --programs DIR   package the meshkit-node and mesh in DIR instead of building them.
+#   --out DIR        write the files there, replacing those of an earlier run (default: target/packages).
+#   --base IMAGE     base of the container image (default: debian:12-slim).
+#   --fast           compress lightly and build no image, for tests.
 #
 # It needs Debian's dpkg-dev and python3-venv. The image is built if podman, buildah or docker already has its base.
 set -euo pipefail

@@ -2,7 +2,7 @@
 # Prints the folder that holds promtool, which tests the alert rules and checks the metrics' format.
 #
 # If it is not on PATH, it is unpacked from Debian's or Ubuntu's package into $MESHKIT_CACHE/promtool. The package is not
-# installed, because that would start a Prometheus server. Exits 1 if promtool cannot be had.
+# installed, because that would start a Prometheus server. Exits with 1 if promtool is unavailable.
 set -euo pipefail
 kept=${MESHKIT_CACHE:-$HOME/.cache/meshkit}/promtool
 

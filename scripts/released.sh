@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Puts the programs of the latest release where the upgrade tests find them: target/release/released/{meshkit-node,mesh}.
 #
-# They are built from that release's commit, once, and kept in $MESHKIT_CACHE; every later run only makes a link. Run it after
-# cargo build, with which it shares the external crates; ./check does. Exits 3 if the commit cannot be had.
+# Builds them once from that release's commit, and keeps them in $MESHKIT_CACHE. Later runs only create a link. Run it
+# after cargo build, as ./check does, so that it reuses the external crates. Exits with 3 if the commit is unavailable.
 set -euo pipefail
 
 # shellcheck source=scripts/setup.sh
@@ -15,7 +15,7 @@ kept=$MESHKIT_CACHE/meshkit-$version-${commit:0:7}-$(uname -m)
 
 has_commit() { git -C "$ROOT" cat-file -e "$commit^{commit}" 2>/dev/null; }
 
-# A shallow clone lacks the commit: its remote has it.
+# A shallow clone lacks the commit, so this fetches it from the remote.
 fetch_commit() {
     local shallow
     has_commit && return
@@ -29,8 +29,8 @@ fetch_commit() {
     has_commit
 }
 
-# Compiles the release in a folder of its own, which goes again. Its workspace's crates are optimised less: tests do not time
-# it, and it takes half as long.
+# Compiles the release in a temporary folder. Its workspace crates are optimised less, which halves the build time. No
+# test measures its speed.
 build() {
     local sources=$1 options=(--locked --release --workspace) program member
     git -C "$ROOT" archive "$commit" | tar -x -C "$sources" || return 1
@@ -41,8 +41,8 @@ build() {
     while read -r member; do
         options+=(--config "profile.release.package.$member.opt-level=1")
     done < <(cd "$sources" && sed -n 's/^name = "\(meshkit-.*\)"/\1/p' Cargo.lock)
-    # The same build folder, so that the external crates are those of this tree; another one for the programs, so that this
-    # tree's stay.
+    # Shares this tree's build folder to reuse the external crates. Uses another output folder to keep this tree's
+    # programs.
     (cd "$sources" && CARGO_INCREMENTAL=0 CARGO_BUILD_BUILD_DIR=$TARGET_DIR CARGO_TARGET_DIR=$sources/target \
         cargo build "${options[@]}") || return 1
     mkdir "$sources/kept"
@@ -62,7 +62,7 @@ The upgrade tests run its programs. Fetch it (git fetch --unshallow), or put its
     trap 'rm -rf "$sources"' EXIT
     say "building release $version, which upgrade tests run beside today's programs: once on this machine, about 3 minutes"
     build "$sources" || die "release $version could not be built: see the messages above"
-    # Another run may have been quicker.
+    # Another run may have finished first.
     mv -T "$sources/kept" "$kept" 2>/dev/null || [[ -d $kept ]] || die "could not keep the programs in $kept"
 fi
 mkdir -p "$TARGET_DIR/release"

@@ -1,21 +1,22 @@
 #!/usr/bin/env bash
-# Finds what a build needs and tells cargo where it is. ./demo and ./check source it; run it yourself before plain cargo in
-# a fresh tree.
+# Finds the build's prerequisites and configures cargo. ./demo and ./check source it. Run it yourself before plain cargo
+# in a fresh tree.
 #
-# It installs nothing system-wide unless you are root on a machine with apt-get; everything else goes to $MESHKIT_CACHE
-# (~/.cache/meshkit). It can be run again and again: what is there is used.
+# It installs system packages only if you are root and the machine has apt-get. Everything else goes to $MESHKIT_CACHE
+# (~/.cache/meshkit). It is idempotent.
 #
-# What this machine's build needs is exported (perhaps CXX, LIBCLANG_PATH, BINDGEN_EXTRA_CLANG_ARGS, ROCKSDB_LIB_DIR,
-# ROCKSDB_STATIC) and written to .cargo/local.toml, which .cargo/config.toml includes: cargo builds RocksDB again when one of
-# them comes or goes, so plain cargo must see them too.
-# For the scripts: ROOT, MESHKIT_CACHE, TARGET_DIR; build_workspace, cargo_build, pip_tool, say, die.
+# It exports the variables that this machine's build needs, out of CXX, LIBCLANG_PATH, BINDGEN_EXTRA_CLANG_ARGS,
+# ROCKSDB_LIB_DIR and ROCKSDB_STATIC. It also writes them to .cargo/local.toml, which .cargo/config.toml includes. Plain
+# cargo must see them too, because any change makes it rebuild RocksDB.
+#
+# It defines for other scripts: ROOT, MESHKIT_CACHE, TARGET_DIR; build_workspace, cargo_build, pip_tool, say, die.
 
 ROOT=$(cd -- "$(dirname -- "${BASH_SOURCE[0]}")/.." && pwd)
 MESHKIT_CACHE=${MESHKIT_CACHE:-$HOME/.cache/meshkit}
 LIBCLANG_PIP_VERSION=18.1.1
 
-# choose NAME VALUE: exports it, and remembers that it was chosen here as opposed to found in the environment. What an
-# earlier run chose (this script sourced twice, or ./demo inside ./check) is chosen afresh.
+# choose NAME VALUE: exports a variable, and records that this script set it. A nested run, such as ./demo inside
+# ./check, unsets these variables and chooses again.
 choose() {
     export "$1=$2" MESHKIT_CHOSEN="${MESHKIT_CHOSEN:-} $1"
 }
@@ -27,8 +28,8 @@ die() {
     exit 1
 }
 
-# use_equal_toolchain VERSION: a toolchain of another name ("stable") may be that very release; it serves where nothing can
-# be downloaded.
+# use_equal_toolchain VERSION: selects an installed toolchain of that version under another name, such as "stable". It
+# is the fallback if the download fails.
 use_equal_toolchain() {
     local name
     for name in $(rustup toolchain list | cut -d' ' -f1); do
@@ -41,7 +42,7 @@ use_equal_toolchain() {
     return 1
 }
 
-# Rust: rust-toolchain.toml names the release; rustup installs it when asked.
+# Installs the Rust release of rust-toolchain.toml, if rustup is available.
 setup_rust() {
     [[ -x $HOME/.cargo/bin/cargo && :$PATH: != *:$HOME/.cargo/bin:* ]] && PATH=$HOME/.cargo/bin:$PATH
     command -v cargo >/dev/null || die "no cargo found. Install Rust with rustup (https://rustup.rs), then run this again."
@@ -54,11 +55,11 @@ setup_rust() {
                 use_equal_toolchain "$wanted" || die "rustup could not install Rust $wanted: see the message above."
         fi
     elif [[ $(cd "$ROOT" && rustc --version) != "rustc $wanted"* ]]; then
-        say "using $(rustc --version); this tree is tested with $wanted, which rustup would bring"
+        say "using $(rustc --version); this tree is tested with $wanted, which rustup would install"
     fi
 }
 
-# True when the compiler takes RocksDB's language, C++20.
+# Succeeds if the compiler supports C++20, which RocksDB needs.
 compiles_cpp20() {
     command -v "$1" >/dev/null &&
         printf '#include <compare>\n#include <concepts>\nint main() { return (1 <=> 2) < 0 ? 0 : 1; }\n' |
@@ -87,7 +88,7 @@ setup_make() {
         die "no make found, which jemalloc is built with. Install it (Debian: apt-get install make), then run this again."
 }
 
-# apt_install WHY PACKAGE...: only as root, only where apt-get is.
+# apt_install WHY PACKAGE...: installs packages. Fails unless the user is root and apt-get exists.
 apt_install() {
     local why=$1
     shift
@@ -96,7 +97,7 @@ apt_install() {
     { apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$@"; } >&2
 }
 
-# Prints a folder that holds libclang, among those that the build looks through by itself.
+# Prints a folder with libclang, out of those that the build searches by default.
 libclang_in_system() {
     local file
     for file in /usr/lib/llvm-*/lib/libclang{,-*}.so* /usr/lib{,64}{,/*}/libclang{,-*}.so* /usr/local/{lib,llvm*/lib}/libclang{,-*}.so*; do
@@ -108,8 +109,8 @@ libclang_in_system() {
     return 1
 }
 
-# libclang reads RocksDB's C header when its Rust bindings are made. Nothing is exported where the build finds libclang by
-# itself, since a change of these variables makes cargo build RocksDB again.
+# The generator of RocksDB's Rust bindings needs libclang. Exports nothing if the build finds libclang by default,
+# because changing these variables makes cargo rebuild RocksDB.
 setup_libclang() {
     [[ -n ${LIBCLANG_PATH:-} ]] && return
     local dir
@@ -118,7 +119,7 @@ setup_libclang() {
             return
         fi
         dir=$(pip_tool libclang "$LIBCLANG_PIP_VERSION" "libclang, which reads RocksDB's header") ||
-            die "no libclang found and pip could not bring it. Install it (Debian: apt-get install libclang-dev), or set LIBCLANG_PATH to its folder."
+            die "no libclang found and pip could not install it. Install it (Debian: apt-get install libclang-dev), or set LIBCLANG_PATH to its folder."
         dir=$(dirname "$(find "$dir" -name 'libclang.so' -o -name 'libclang.dylib' | head -n 1)")
         choose LIBCLANG_PATH "$dir"
     fi
@@ -128,7 +129,7 @@ setup_libclang() {
     fi
 }
 
-# pip_tool PACKAGE VERSION WHY: prints the folder of a Python package kept in the cache, installed there when it is not.
+# pip_tool PACKAGE VERSION WHY: installs a Python package into the cache if needed, and prints its folder.
 pip_tool() {
     local dir=$MESHKIT_CACHE/$1-$2 tmp
     if [[ ! -d $dir ]]; then
@@ -146,7 +147,7 @@ pip_tool() {
     printf '%s\n' "$dir"
 }
 
-# What a kept librocksdb.a depends on, as a folder name: its version, the compiler, its features and the processor built for.
+# Prints the cache key of librocksdb.a: its version, compiler, features and target processor.
 rocksdb_key() {
     local described version features compiler cpu
     described=$(cd "$ROOT" && cargo tree --locked --quiet -p librocksdb-sys --depth 0 --prefix none -f '{p}|{f}' 2>/dev/null | head -n 1)
@@ -158,14 +159,14 @@ rocksdb_key() {
     printf 'rocksdb-%s-%s-%s-%s-%s\n' "$version" "$compiler" "${features:-none}" "$(uname -m)" "${cpu:-default}"
 }
 
-# Prints the librocksdb.a that this target folder compiled itself, if it did (for the version in the key).
+# Prints the path of the librocksdb.a that this target folder compiled for the key's version, if any.
 rocksdb_built_here() {
     local out version=${1#rocksdb-} # "output" is what the build script printed, "out" beside it is its folder
     for out in "$TARGET_DIR"/release/build/librocksdb-sys-*/output; do
         [[ -f $out && -f ${out%put}/librocksdb.a ]] || continue
         # The version is in the path of the sources that the build script names.
         grep -q "cargo_manifest_dir=.*/librocksdb-sys-${version%%-*}\$" "$out" || continue
-        # A build that took the kept library names its folder instead of its own.
+        # A build that used the cached library names the cache's folder instead of its own.
         grep -q "link-search=native=${out%put}\$" "$out" || continue
         printf '%s\n' "${out%put}/librocksdb.a"
         return
@@ -173,15 +174,15 @@ rocksdb_built_here() {
     return 1
 }
 
-# RocksDB is most of a first build: once it is kept, every tree takes it from there, also one that compiled its own. Cargo
-# would otherwise compile it again for every other set of packages (`-p …`), since the features of its build script's own
-# dependencies differ between them.
+# RocksDB takes most of a first build. Once it is cached, every tree uses the cached library, even one that compiled its
+# own. Otherwise cargo would recompile it for each set of packages (`-p …`), because its build dependencies get
+# different features.
 setup_rocksdb() {
     [[ -n ${ROCKSDB_LIB_DIR:-} || -n ${ROCKSDB_COMPILE:-} ]] && return
     local key
-    # Shows what it downloads; at once done where everything is there. A lock file that does not fit is said here.
+    # The fetch shows its downloads, returns at once if nothing is missing, and reports an outdated lock file.
     if ! (cd "$ROOT" && cargo fetch --locked >&2) || ! key=$(rocksdb_key); then
-        say "cargo cannot tell which RocksDB this tree wants: leaving .cargo/local.toml as it is"
+        say "cannot determine this tree's RocksDB version: leaving .cargo/local.toml unchanged"
         leave_local_config=yes
         return
     fi
@@ -191,7 +192,7 @@ setup_rocksdb() {
     fi
 }
 
-# Tells plain cargo what was chosen. The file is left alone when it says so already.
+# Writes the chosen variables for plain cargo. Leaves the file untouched if it is up to date.
 write_local_config() {
     [[ -z $leave_local_config ]] || return 0
     local file=$ROOT/.cargo/local.toml name text=''
@@ -204,7 +205,7 @@ write_local_config() {
     [[ -f $file && $(<"$file")$'\n' == "$text" ]] || printf '%s' "$text" >"$file"
 }
 
-# After a build: keeps the compiled library for every later one.
+# Copies the compiled library into the cache for later builds.
 keep_rocksdb() {
     local key library tmp
     [[ -z ${ROCKSDB_LIB_DIR:-} ]] || return 0
@@ -228,7 +229,7 @@ cargo_build() {
     (cd "$ROOT" && "${cargo[@]}" build --locked "$@")
 }
 
-# The build that everything shares: one profile, so RocksDB is compiled once.
+# Builds the workspace in the one shared profile, so that RocksDB is compiled once.
 build_workspace() {
     if [[ ! -x $TARGET_DIR/release/meshkit-node ]]; then
         if [[ -n ${ROCKSDB_LIB_DIR:-} ]]; then
@@ -240,28 +241,28 @@ build_workspace() {
     cargo_build --release --workspace || return 1
     keep_rocksdb
     if [[ -z ${ROCKSDB_LIB_DIR:-} ]]; then
-        # Now rather than in the middle of the next command: links against the kept library, about a minute.
+        # Relinks against the cached library now instead of during the next command. This takes about a minute.
         setup_rocksdb
         write_local_config
         [[ -z ${ROCKSDB_LIB_DIR:-} ]] || (cd "$ROOT" && cargo build --locked --release --workspace) || return 1
     fi
 }
 
-# Said now: a disk that fills up in the middle fails in ways that name anything but the disk.
+# Checks the free space first, because a full disk causes misleading errors in the middle of a build.
 check_space() {
     local folder=$TARGET_DIR free needed=3
     [[ -d $TARGET_DIR/release ]] || needed=12
     while [[ ! -d $folder ]]; do folder=$(dirname "$folder"); done
     free=$(($(df -Pk "$folder" | awk 'NR == 2 { print $4 }') / 1048576))
     [[ $free -ge $needed ]] || die "$free GB are free in $folder; a build needs $needed GB. Make room, or set CARGO_TARGET_DIR \
-to a folder on a larger disk. (What $TARGET_DIR/release/incremental holds can be removed at any time.)"
+to a folder on a larger disk. (You can delete $TARGET_DIR/release/incremental at any time.)"
 }
 
 leave_local_config=''
 setup_rust
 setup_compiler
 setup_make
-# Where cargo builds: $CARGO_TARGET_DIR, else target/ in the tree.
+# Cargo's build folder: $CARGO_TARGET_DIR, or else target/ in the tree.
 TARGET_DIR=${CARGO_TARGET_DIR:-$ROOT/target}
 [[ $TARGET_DIR == /* ]] || TARGET_DIR=$ROOT/$TARGET_DIR
 check_space

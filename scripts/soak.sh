@@ -1,17 +1,16 @@
 #!/usr/bin/env bash
-# Plays what ./check plays once, again and again: nodes replaced, certificates rotated, clusters upgraded, restored and
-# recovered, leaders killed, the contract and the decoders tried with other inputs, the simulation with other seeds. Ends at
-# the first failure, or when the time is up.
+# Repeats the heavier tests of ./check until one fails or the time is up. They replace nodes, rotate certificates, kill
+# leaders, and upgrade, restore and recover clusters. The contract test gets new inputs each time.
 #
 #   scripts/soak.sh            for an hour
 #   scripts/soak.sh 600        for ten minutes
 #
-# Prints one line per test run and a table at the end; exits 1 where a run failed (its output is kept and named).
+# Prints one line per test run, and a total at the end. If a run fails, prints the path of its output and exits with 1.
 set -euo pipefail
 here=$(cd -- "$(dirname -- "${BASH_SOURCE[0]}")" && pwd)
 seconds=${1:-3600}
 if ! [[ $seconds =~ ^[1-9][0-9]*$ ]]; then
-    echo "soak: '$seconds' is no number of seconds" >&2
+    echo "soak: '$seconds' is not a number of seconds" >&2
     exit 2
 fi
 # shellcheck source=scripts/setup.sh
@@ -20,7 +19,7 @@ cd "$ROOT"
 build_workspace
 scripts/released.sh
 
-# Built once, and run by name: cargo would look at the whole tree each time.
+# Builds the test programs once and runs them directly, because cargo would check the whole tree each time.
 mapfile -t built < <(cargo test --locked --release --workspace --no-run --message-format=json 2>/dev/null |
     sed -n 's/.*"reason":"compiler-artifact".*"src_path":"\([^"]*\)".*"executable":"\([^"]*\)".*/\1 \2/p')
 binary() {
@@ -42,7 +41,7 @@ end=$((SECONDS + seconds))
 runs=0
 play() {
     local folder=$1 program=$2 name=$3 started=$SECONDS
-    # The contract is tried with more requests than ./check makes up, and with others each time.
+    # The contract test sends more requests than in ./check, with a new seed each time.
     if ! (cd "$folder" && export MESHKIT_CONTRACT_EXAMPLES=30 MESHKIT_CONTRACT_SEED=$RANDOM && 
         "$program" --test-threads 2 ${name:+"$name"}) >"$log/output" 2>&1; then
         echo "soak: ${name:-registers} failed in run $((runs + 1)); its output is in $log/output" >&2

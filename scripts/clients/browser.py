@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
-"""A page in Chromium that watches by EventSource, as docs/api/browsers.md says: it trades a token for a cookie, opens
-`/meshkit/peers:watch`, and lets the browser find its way back by itself.
+"""A page in Chromium that watches by EventSource, as in docs/api/browsers.md. It exchanges a token for a cookie, opens
+`/meshkit/peers:watch`, and lets the browser reconnect by itself.
 
     browser.py https://127.0.0.1:7401 .meshkit-dev/tokens/observe.jwt [/meshkit/peers:watch?snapshot=true]
 
@@ -9,8 +9,8 @@ A line of input opens a new watch, as a reload of the page would. Prints one lin
     {"kind": "unit", "id": "<token>", "data": {...}}      an event of the stream, with the id that the browser remembers
     {"kind": "open"} {"kind": "broken", "state": 0}       connected; lost: 0 the browser connects again, 2 it has given up
 
-Speaks to Chromium by a pipe, with nothing but Python's own library. The node's certificate is trusted by the hash of its
-key, so no store is touched; HTTP/3 is off, since Chromium takes no such certificate over QUIC.
+Controls Chromium through a pipe, using only the standard library. The node's certificate is trusted by the hash of its
+key, so no trust store is changed. HTTP/3 is off, because Chromium accepts no such certificate over QUIC.
 """
 
 import base64
@@ -51,7 +51,7 @@ def fail(why):
 
 
 def key_hash(url):
-    """The hash of the node's public key, as Chromium is told of keys: base64 of SHA-256 over SubjectPublicKeyInfo."""
+    """Returns the hash of the node's public key in Chromium's format: base64 of SHA-256 over SubjectPublicKeyInfo."""
     at = urlsplit(url)
     pem = ssl.get_server_certificate((at.hostname, at.port or 443), timeout=ANSWER_WITHIN_S)
     key = subprocess.run(["openssl", "x509", "-pubkey", "-noout"], input=pem.encode(), capture_output=True, check=True)
@@ -60,10 +60,10 @@ def key_hash(url):
 
 
 class Chromium:
-    """A headless Chromium with a profile of its own."""
+    """A headless Chromium with a temporary profile."""
 
     def __init__(self, spki):
-        program = shutil.which("chromium") or shutil.which("chromium-browser") or fail("there is no chromium")
+        program = shutil.which("chromium") or shutil.which("chromium-browser") or fail("cannot find chromium")
         self.profile = tempfile.TemporaryDirectory(prefix="meshkit-browser.", ignore_cleanup_errors=True)
         to_read, self.write = os.pipe()
         self.read, to_write = os.pipe()
@@ -75,7 +75,8 @@ class Chromium:
         ]
 
         def pipes():
-            # Chromium reads what it is told from 3, and writes to 4; neither may lie where the other has to be put.
+            # Chromium reads commands from descriptor 3 and writes to 4. Moves both pipes out of the way first, so
+            # neither overwrites the other.
             reads, writes = os.dup2(to_read, 30), os.dup2(to_write, 40)
             os.dup2(reads, 3)
             os.dup2(writes, 4)
@@ -90,7 +91,7 @@ class Chromium:
         self.events = []
 
     def message(self, within):
-        """The next message; none where none comes in time."""
+        """Returns the next message, or None after a timeout."""
         while b"\0" not in self.pending:
             ready, _, _ = select.select([self.read], [], [], within)
             if not ready:
@@ -100,7 +101,7 @@ class Chromium:
                 fail("chromium has ended")
             self.pending += piece
             if len(self.pending) > MESSAGE_BYTES_MAX:
-                fail("a message without end")
+                fail("a message is too long")
         line, _, self.pending = self.pending.partition(b"\0")
         return json.loads(line)
 
@@ -117,7 +118,7 @@ class Chromium:
             self.events.append(message)
 
     def close(self):
-        # It has asked for no more than a pipe, so it goes with it.
+        # Chromium exits when its command pipe closes.
         os.close(self.write)
         try:
             self.process.wait(10)
@@ -134,7 +135,7 @@ def open_page(chromium: Chromium, url: str, token: str, path: str) -> str:
     for domain in ("Page", "Runtime"):
         chromium.call(f"{domain}.enable", {}, session)
     chromium.call("Runtime.addBinding", {"name": "__told"}, session)
-    # A page of the node's own: others are refused.
+    # Opens a page on the node's origin, because the node refuses other origins.
     went = chromium.call("Page.navigate", {"url": f"{url}/livez"}, session)
     if went.get("errorText"):
         fail(f"{url}: {went['errorText']}")
@@ -152,7 +153,7 @@ def told(message):
 
 
 def follow(chromium: Chromium, session: str) -> None:
-    """Prints what the page tells, until the input ends."""
+    """Prints the page's events until standard input closes."""
     while True:
         for payload in filter(None, map(told, chromium.events)):
             print(payload, flush=True)
@@ -164,12 +165,12 @@ def follow(chromium: Chromium, session: str) -> None:
                 return
             chromium.call("Runtime.evaluate", {"expression": "openWatch()"}, session)
         elif chromium.read in ready or wait == 0:
-            chromium.events.append(chromium.message(ANSWER_WITHIN_S) or fail("half a message"))
+            chromium.events.append(chromium.message(ANSWER_WITHIN_S) or fail("a message is incomplete"))
 
 
 def main():
     if len(sys.argv) not in (3, 4):
-        fail("say where the node is and which file holds a token")
+        fail("usage: browser.py URL TOKEN_FILE [PATH]")
     url, file, path = (*sys.argv[1:], "/meshkit/peers:watch?snapshot=true")[:3]
     with open(file, encoding="utf-8") as token:
         token = token.read().strip()

@@ -117,12 +117,12 @@ def _read_file(path: Path) -> dict[str, _Setting]:
         if name == "endpoints":
             items = value if isinstance(value, list) else [value]
             if not all(isinstance(item, str) for item in items):
-                raise invalid(f"{origin}: `endpoints` must be a list of texts")
+                raise invalid(f"{origin}: `endpoints` must be a list of strings")
             value = ",".join(items)
         elif name == "timeout" and isinstance(value, int | float):
             raise invalid(f"{origin}: `timeout` has no unit", 'write it in quotes, such as "20s"')
         elif not isinstance(value, str) or not value:
-            raise invalid(f"{origin}: `{name}` must be a text that is not empty")
+            raise invalid(f"{origin}: `{name}` must be a non-empty string")
         settings[name] = _Setting(value, origin, path.parent if path.is_file() else Path())
     return settings
 

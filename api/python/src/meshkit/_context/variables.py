@@ -24,7 +24,7 @@ def read_variable(env: Mapping[str, str], name: str) -> str:
     for other in env:
         if "MESH" in other.upper() and env[other] not in ("", value) and _intended(other) == name:
             hint = f"set {name} instead, and unset {other}"
-            raise invalid(f"there is no environment variable {other}: {name} is meant", hint)
+            raise invalid(f"unknown environment variable {other}: did you mean {name}?", hint)
     return value
 
 
