@@ -281,7 +281,10 @@ impl Form {
                     request.metadata_mut().insert("authorization", bearer);
                 }
                 let path = "/meshkit.v1.WatchService/WatchPeers";
-                let mut messages = link.streaming::<_, WatchEnvelope>(path, request).await.map_err(refused)?;
+                let mut messages = link
+                    .streaming::<_, WatchEnvelope>(path, request)
+                    .await
+                    .map_err(refused)?;
                 // The watch is established once its `begun` message arrives.
                 messages.message().await.map_err(refused)?;
                 Ok(tokio::spawn(async move {

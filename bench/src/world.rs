@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use statemachine::{
-    self as sm, ApplyOutcome, ClusterId, Command, Conditions, CreateNamespace, Entry, InitMesh, MeshId, NamespaceId, NodeId,
-    OperationId, Origin, Outcome, PeerId, Proposal, RegisterPeer, Stamp, State, TimelineId,
+    self as sm, ApplyOutcome, ClusterId, Command, Conditions, CreateNamespace, Entry, InitMesh, MeshId, NamespaceId,
+    NodeId, OperationId, Origin, Outcome, PeerId, Proposal, RegisterPeer, Stamp, State, TimelineId,
     record::{Attributes, Namespace, NamespacePolicy, NamespaceSpec, Overrides, PeerSpec, StrategyKind},
 };
 

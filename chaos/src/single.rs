@@ -7,7 +7,7 @@ use std::time::Duration;
 use raft::{
     Identity,
     engine::{EngineError, memory::Disk},
-    single::{RecoveryRequest, OfflineNode},
+    single::{OfflineNode, RecoveryRequest},
 };
 use statemachine::{ClusterId, MeshId, NodeId, Origin, TimelineId};
 

@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 
 use crate::{
     failure::{Detach, DetachNote, Failure},
-    output::{Format, DisplayOptions, clean, replication::seconds, shell_word},
+    output::{DisplayOptions, Format, clean, replication::seconds, shell_word},
     streams::{Streams, stdout_closed},
     values::Freshness,
 };

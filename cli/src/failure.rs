@@ -91,12 +91,7 @@ pub fn report(streams: &mut Streams, failure: &Failure, json: bool) -> u8 {
         Failure::ReaderEnded => {}
         Failure::Output(error) if error.kind() == ErrorKind::BrokenPipe => {}
         Failure::Output(error) => {
-            let error = Error::local(
-                "internal",
-                Code::Internal,
-                format!("cannot write output: {error}"),
-                "",
-            );
+            let error = Error::local("internal", Code::Internal, format!("cannot write output: {error}"), "");
             print_error(streams, &error, json);
         }
         Failure::Problem(error) => print_error(streams, error, json),

@@ -17,7 +17,7 @@ use crate::{
     app::App,
     failure::Failure,
     output::{
-        Format, DisplayOptions, Show, clean, count, json,
+        DisplayOptions, Format, Show, clean, count, json,
         table::{self, Text},
     },
 };

@@ -200,11 +200,19 @@ pub fn show<T: Subject>(app: &mut App<'_>, answer: &Answer<T>, done: Effect<'_>)
     let record = &answer.message;
     match app.format() {
         Format::Table => {
-            let line = format!("{} {}", clean(&record.name()), describe_result(record, &answer.meta, done));
+            let line = format!(
+                "{} {}",
+                clean(&record.name()),
+                describe_result(record, &answer.meta, done)
+            );
             Ok(app.line(&line)?)
         }
         Format::Wide => {
-            let line = format!("{} {}", clean(&record.name()), describe_result(record, &answer.meta, done));
+            let line = format!(
+                "{} {}",
+                clean(&record.name()),
+                describe_result(record, &answer.meta, done)
+            );
             app.line(&line)?;
             listing::one(app, record)
         }

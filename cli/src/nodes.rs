@@ -48,11 +48,7 @@ pub async fn ask<M: Method>(
 ) -> Result<M::Response, Error> {
     let endpoint: Endpoint = node.api.parse().map_err(|_| {
         Error::invalid(
-            format!(
-                "node {} has the invalid address `{}`",
-                node.id,
-                clean(&node.api)
-            ),
+            format!("node {} has the invalid address `{}`", node.id, clean(&node.api)),
             "",
         )
     })?;

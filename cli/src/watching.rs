@@ -166,7 +166,10 @@ where
             }
         }
         if !watch.token().is_empty() {
-            app.on_interrupt("no longer watching", format!("continue with --resume {}", watch.token()));
+            app.on_interrupt(
+                "no longer watching",
+                format!("continue with --resume {}", watch.token()),
+            );
         }
     }
 }

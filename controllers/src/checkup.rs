@@ -15,7 +15,7 @@ use statemachine::{
 };
 use tokio::time::Instant;
 
-use self::verdict::{MemberReport, Digests, Offset};
+use self::verdict::{Digests, MemberReport, Offset};
 use crate::controller::{Controller, Node, Pass};
 
 /// Timeout of a member's checkup.

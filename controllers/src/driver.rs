@@ -13,13 +13,14 @@ use crate::{
     approvals::Approvals,
     bootstrap::Bootstrap,
     checkpoint::{Checkpoint, Schedule},
-    checkup::{Checkup, MemberMeasurement, LastCheckup},
+    checkup::{Checkup, LastCheckup, MemberMeasurement},
     controller::{Controller, Node, PROPOSAL_TIMEOUT, Pass},
     describe::Describe,
     drain::Drain,
     joins::Joins,
     keys::Keys,
     loads::LoadTracker,
+    local_alarms::LocalAlarms,
     namespaces::Namespaces,
     ports::Signer,
     presence::{HeartbeatTracker, Presence},
@@ -27,7 +28,6 @@ use crate::{
     refusals::RefusalLog,
     retention::Retention,
     shards::Shards,
-    local_alarms::LocalAlarms,
 };
 
 /// Minimum time between two passes of a loop.

@@ -17,6 +17,7 @@ mod driver;
 mod joins;
 mod keys;
 mod loads;
+mod local_alarms;
 mod namespaces;
 mod ports;
 mod presence;
@@ -24,7 +25,6 @@ mod rebalancer;
 mod refusals;
 mod retention;
 mod shards;
-mod local_alarms;
 #[cfg(test)]
 mod world;
 
@@ -34,7 +34,7 @@ pub use self::{
     driver::{Config, LoopStatus, Running, start},
     loads::{CurrentLoads, LoadTracker},
     ports::{Signed, Signer, SignerError},
-    presence::{HeartbeatTracker, HeartbeatResponse},
+    presence::{HeartbeatResponse, HeartbeatTracker},
     rebalancer::RebalancerHandle,
     refusals::RefusalLog,
 };

@@ -310,7 +310,13 @@ fn admitted(mesh: &MeshState, wanted: Vec<Begin>, (avoid, now_ms): (&MoveBackoff
 pub(crate) fn work_off(world: &mut crate::world::World) {
     loop {
         let running = running(world.mesh());
-        let steps = Steps::of(world.mesh(), &Loads::default(), &running, None, (&MoveBackoff::default(), 0));
+        let steps = Steps::of(
+            world.mesh(),
+            &Loads::default(),
+            &running,
+            None,
+            (&MoveBackoff::default(), 0),
+        );
         let applied = steps.commands.into_iter().map(|command| world.run(command));
         if applied.filter(|applied| *applied).count() == 0 {
             return;

@@ -14,7 +14,9 @@ use statemachine::{
     Change, ClusterId, Conditions, MeshState, ObservePeers, Outcome, PeerId, Request,
     load::Loads,
     plan::hand_over,
-    presence::{Findings, HeartbeatState, ReplicatedHealth, MassSilence, OutstandingLeases, Report, Reports, Table, Terms},
+    presence::{
+        Findings, HeartbeatState, MassSilence, OutstandingLeases, ReplicatedHealth, Report, Reports, Table, Terms,
+    },
     record::{Health, Record},
 };
 use tokio::{sync::Notify, time::Instant};
@@ -57,7 +59,13 @@ impl HeartbeatTracker {
     /// Records a heartbeat received at mesh time `received_ms`. The caller must have confirmed leadership since, and
     /// read `known` from the confirmed state. Returns `None` if this node is not tracking heartbeats.
     #[must_use]
-    pub fn beat(&self, peer: &PeerId, known: ReplicatedHealth, received_ms: u64, report: Report) -> Option<HeartbeatResponse> {
+    pub fn beat(
+        &self,
+        peer: &PeerId,
+        known: ReplicatedHealth,
+        received_ms: u64,
+        report: Report,
+    ) -> Option<HeartbeatResponse> {
         let mut inner = self.0.lock();
         let table = inner.table.as_mut()?;
         let previous = table.heard(peer).map(|heard| heard.report.condition);

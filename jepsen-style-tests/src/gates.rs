@@ -229,7 +229,11 @@ mod tests {
         let done = count(&operations, &[20]);
         assert_eq!((done.under_way, done.repeated, done.gaps.clone()), (1, 1, vec![2, 1]));
         assert_eq!(check(&done, &[1], &[fired()], &MINIMUMS), Vec::<String>::new());
-        assert_eq!(check(&done, &[1, 2], &[fired()], &MINIMUMS).len(), 1, "no reads at node 2");
+        assert_eq!(
+            check(&done, &[1, 2], &[fired()], &MINIMUMS).len(),
+            1,
+            "no reads at node 2"
+        );
         assert_eq!(check(&done, &[1], &[], &MINIMUMS).len(), 1, "no fault fired");
         assert_eq!(
             check(&count(&operations[..2], &[20]), &[1], &[fired()], &MINIMUMS).len(),

@@ -112,7 +112,9 @@ mod tests {
         };
         let warnings = self::warnings(&suits, 200);
         assert!(
-            warnings.len() == 1 && warnings[0].contains("raft.connect_timeout_ms = 500") && warnings[0].contains("set 600"),
+            warnings.len() == 1
+                && warnings[0].contains("raft.connect_timeout_ms = 500")
+                && warnings[0].contains("set 600"),
             "{warnings:?}"
         );
     }

@@ -2,7 +2,7 @@
 
 use api_server::ports::{self, HeartbeatLease};
 use controllers::HeartbeatTracker;
-use statemachine::presence::{HeartbeatState, ReplicatedHealth, MassSilence, Report};
+use statemachine::presence::{HeartbeatState, MassSilence, ReplicatedHealth, Report};
 use statemachine::{MeshState, PeerId, load::Loads};
 
 /// The API's port to this node's view of peer heartbeats.

@@ -200,12 +200,7 @@ async fn listen(config: &Config, kind: ListenerKind, certificates: &Arc<Certific
     };
     TlsListen::bind(address, kind, certificates.clone(), &config.tls)
         .await
-        .map_err(|error| {
-            Failure::new(
-                Exit::Failed,
-                format!("`{key}`: cannot listen on {address}: {error}"),
-            )
-        })
+        .map_err(|error| Failure::new(Exit::Failed, format!("`{key}`: cannot listen on {address}: {error}")))
 }
 
 /// Binds the QUIC listener to the API's address, if HTTP/3 is on.

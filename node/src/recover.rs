@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::Args;
 use raft::Identity;
 use raft::engine::Store;
-use raft::single::{RecoveryRequest, OfflineNode};
+use raft::single::{OfflineNode, RecoveryRequest};
 use statemachine::{ClusterId, MeshId, NodeId};
 
 use crate::config::Config;
@@ -179,10 +179,15 @@ fn describe(standing: &OfflineNode, own: &Identity) {
         true => "fences this cluster, because another one may know a longer history",
         false => "begins a new timeline and epoch, so that clients notice lost writes",
     };
-    println!("Recovering {effect}, and permanently removes these nodes: {}.", others.join(", "));
+    println!(
+        "Recovering {effect}, and permanently removes these nodes: {}.",
+        others.join(", ")
+    );
     for node in standing.members.keys().filter(|node| **node != own.node) {
         if is_reachable(standing, *node) {
-            println!("WARNING: a process is listening at the address of node {node}. Stop it before starting this node.");
+            println!(
+                "WARNING: a process is listening at the address of node {node}. Stop it before starting this node."
+            );
         }
     }
 }

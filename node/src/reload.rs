@@ -224,10 +224,7 @@ impl Reloader {
             && match self.certificates.reload(&config.tls, |key| self.is_current(key)) {
                 Ok(withdrawn) => {
                     if withdrawn > 0 {
-                        tracing::info!(
-                            withdrawn,
-                            "closing connections whose authority is no longer trusted"
-                        );
+                        tracing::info!(withdrawn, "closing connections whose authority is no longer trusted");
                     }
                     true
                 }

@@ -12,7 +12,7 @@ use raft::engine::{Engine, EngineError, Store};
 use raft::restore::{Restore, RestoreError, RestoreSummary};
 use raft_rocksdb::RocksEngine;
 use rand::RngCore as _;
-use statemachine::backup::{Check, VerifiedBackup, Contents, Damage, Decoder, Part, VerifyError};
+use statemachine::backup::{Check, Contents, Damage, Decoder, Part, VerifiedBackup, VerifyError};
 use statemachine::{
     ClusterId, Conditions, MeshId, NodeId, Origin, Proposal, RestoreMesh, Stamp, TimelineId, record::ClusterPhase,
 };

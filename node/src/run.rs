@@ -378,10 +378,7 @@ async fn found(config: &Config, handle: &Handle) -> Result<(), Failure> {
         }
         Err(_) if handle.status().initialized => Ok(()),
         Err(raft::Error::Fatal(fatal)) => Err(fatal.into()),
-        Err(error) => Err(Failure::new(
-            Exit::Failed,
-            format!("cannot found the cluster: {error}"),
-        )),
+        Err(error) => Err(Failure::new(Exit::Failed, format!("cannot found the cluster: {error}"))),
     }
 }
 
@@ -406,7 +403,9 @@ async fn log_while_waiting(handle: Handle, configured: Vec<(NodeId, Endpoint)>) 
     let mut known_to = None;
     loop {
         if known_to.is_none() {
-            known_to = handle.known_to(&configured, Instant::now() + MEMBERSHIP_QUERY_TIMEOUT).await;
+            known_to = handle
+                .known_to(&configured, Instant::now() + MEMBERSHIP_QUERY_TIMEOUT)
+                .await;
             // Another node may have reported that this one was removed, or that its directory is a stale copy.
             if tokio::time::timeout(FATAL_WITHIN, handle.fatal()).await.is_ok() {
                 return;

@@ -106,8 +106,7 @@ impl Collector for Vitals {
 fn consensus(handle: &Handle, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
     let status = handle.status();
     let name = "meshkit_raft_role";
-    let mut metric =
-        encoder.encode_descriptor(name, "1 for this node's Raft role", None, MetricType::Gauge)?;
+    let mut metric = encoder.encode_descriptor(name, "1 for this node's Raft role", None, MetricType::Gauge)?;
     let role = [("role", status.role.as_str())];
     ConstGauge::new(1_i64).encode(metric.encode_family(&role)?)?;
     gauge(encoder, "meshkit_raft_term", "The current term", status.term)?;
@@ -196,8 +195,7 @@ fn consensus(handle: &Handle, encoder: &mut DescriptorEncoder<'_>) -> fmt::Resul
 
 /// Encodes the leader's heartbeat metrics.
 fn presence(hearing: &HeartbeatTracker, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
-    let help =
-        "Silent peers while the leader sees too many of them to declare any dead; 0 otherwise";
+    let help = "Silent peers while the leader sees too many of them to declare any dead; 0 otherwise";
     let silent = hearing.mass_silence().map_or(0, |silence| silence.silent);
     gauge(encoder, "meshkit_presence_mass_silence", help, silent)?;
     let help = "Peer health transitions that this node has committed, by new health";
@@ -219,7 +217,12 @@ fn mesh(mesh: &MeshState, census: &Census, encoder: &mut DescriptorEncoder<'_>) 
     )?;
     let help = "The oldest revision whose history is kept";
     gauge(encoder, "meshkit_history_floor_revision", help, mesh.floor().0)?;
-    gauge(encoder, "meshkit_epoch", "The mesh's epoch, used for fencing", mesh.epoch().0)?;
+    gauge(
+        encoder,
+        "meshkit_epoch",
+        "The mesh's epoch, used for fencing",
+        mesh.epoch().0,
+    )?;
     let signed_up_to = mesh.last_checkpoint().map_or(0, |last| last.revision.0);
     let help = "The last revision of the audit trail that a checkpoint has signed";
     gauge(encoder, "meshkit_audit_signed_revision", help, signed_up_to)?;

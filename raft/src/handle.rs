@@ -1,11 +1,11 @@
 //! The interface through which the rest of a node uses consensus.
 
 mod change;
-mod quorum_check;
 mod health;
 mod liveness;
 mod membership;
 mod mesh;
+mod quorum_check;
 mod seeder;
 mod successor;
 #[cfg(test)]
@@ -138,7 +138,11 @@ impl Handle {
     }
 
     async fn propose_or_forward(&self, entry: Entry, deadline: Instant) -> Result<ForwardedProposal, Error> {
-        let forwarded = self.node.proposer.propose_or_forward(&self.node.pool, entry, deadline).await?;
+        let forwarded = self
+            .node
+            .proposer
+            .propose_or_forward(&self.node.pool, entry, deadline)
+            .await?;
         self.applied(forwarded.log_index, deadline, true).await?;
         Ok(forwarded)
     }

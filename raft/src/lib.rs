@@ -59,7 +59,7 @@ pub use state::{backup, health, rebuild, view};
 pub use consensus::checkup::Checkup;
 pub use consensus::config::Config;
 pub use consensus::mesh_lease::{MeshLease, Serving};
-pub use consensus::propose::{ForwardedProposal, Committed};
+pub use consensus::propose::{Committed, ForwardedProposal};
 pub use consensus::reads::ReadMode;
 pub use error::{Error, Fatal, FatalKind, Leader, MembershipRefusal};
 pub use handle::{Consistency, Handle, MemberChange, SeedError, Seeder, start};

@@ -75,7 +75,9 @@ pub fn apply(state: &mut State, entry: &Entry) -> ApplyOutput {
         Entry::Replicated(one) => replicate::apply_unit(state, &one.unit, one.chain, FEATURE_LEVEL, &mut rows),
         Entry::Batch(batch) => ApplyOutcome::Batch(replicate::batch(state, batch, &mut rows)),
         Entry::Seed(_) => ApplyOutcome::Seed(seed::admit(state)),
-        Entry::Cluster(command) if gate::is_outdated(state, command) => ApplyOutcome::Cluster(cluster::Outcome::Unchanged),
+        Entry::Cluster(command) if gate::is_outdated(state, command) => {
+            ApplyOutcome::Cluster(cluster::Outcome::Unchanged)
+        }
         Entry::Cluster(command) => ApplyOutcome::Cluster(state.cluster.apply(command, &mut rows)),
     };
     ApplyOutput { outcome, rows }

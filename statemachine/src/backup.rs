@@ -20,7 +20,7 @@ mod encode;
 use serde::{Deserialize, Serialize};
 
 pub use self::{
-    check::{Check, VerifiedBackup, Contents, VerifyError},
+    check::{Check, Contents, VerifiedBackup, VerifyError},
     decode::{Damage, Decoder},
     encode::Encoder,
 };

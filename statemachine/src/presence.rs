@@ -24,7 +24,7 @@ use std::{
     sync::Arc,
 };
 
-pub use census::{Census, ReplicatedHealth, MASS_SILENCE, MassSilence};
+pub use census::{Census, MASS_SILENCE, MassSilence, ReplicatedHealth};
 
 pub use statemachine_rules::HOTTEST_MAX;
 
@@ -327,7 +327,11 @@ impl Table {
     /// Computes the health transitions that are due, given the replicated state of all registered peers. A peer that is
     /// to be suspected gets no further lease until [`Table::settled`] or the state resolves the proposal.
     #[must_use]
-    pub fn evaluate<'a>(&mut self, now_ms: u64, known: impl Iterator<Item = (&'a PeerId, ReplicatedHealth)>) -> Findings {
+    pub fn evaluate<'a>(
+        &mut self,
+        now_ms: u64,
+        known: impl Iterator<Item = (&'a PeerId, ReplicatedHealth)>,
+    ) -> Findings {
         let mut findings = Findings::default();
         let (mut silent, mut back_again, mut there) = (0_u64, 0_u64, 0_u64);
         let mut over = Vec::new();

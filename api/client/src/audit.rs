@@ -150,10 +150,7 @@ async fn checkpoints(client: &Client) -> Result<Vec<AuditCheckpoint>> {
         let empty = page.items.is_empty();
         all.extend(page.items);
         if all.len() > CHECKPOINTS_MAX {
-            return Err(broken(
-                0,
-                "the number of checkpoints exceeds the limit",
-            ));
+            return Err(broken(0, "the number of checkpoints exceeds the limit"));
         }
         if page.next_cursor.is_empty() || empty {
             return Ok(all);

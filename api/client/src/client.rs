@@ -16,7 +16,7 @@ use tonic::metadata::{Ascii, MetadataValue};
 use crate::{
     Answer, Consistency, Context, Downgrade, Endpoint, Entropy, Error, Meta, Method, Result, Transport,
     error::Attempt,
-    methods::{self, TypedRequest, Keyed, Rpc},
+    methods::{self, Keyed, Rpc, TypedRequest},
     pool::Pool,
     routing::Directory,
     tls::validity,

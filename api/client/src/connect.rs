@@ -24,7 +24,10 @@ pub trait Connect: Send + Sync + 'static {
 
     /// Opens an HTTP/3 connection to `endpoint`. Returns `None` if this connector or endpoint has no QUIC; HTTP/2 is
     /// then not a downgrade.
-    fn connect_h3(&self, endpoint: &Endpoint) -> Option<BoxFuture<'static, Result<api_quic::ClientConnection, QuicError>>> {
+    fn connect_h3(
+        &self,
+        endpoint: &Endpoint,
+    ) -> Option<BoxFuture<'static, Result<api_quic::ClientConnection, QuicError>>> {
         let _ = endpoint;
         None
     }

@@ -167,7 +167,11 @@ impl Pool {
             Downgrade::Timeout | Downgrade::Unreachable | Downgrade::Lost => true,
             Downgrade::Refused | Downgrade::Handshake => false,
         });
-        if blocked { RaceTimeouts::AGAIN } else { RaceTimeouts::FIRST }
+        if blocked {
+            RaceTimeouts::AGAIN
+        } else {
+            RaceTimeouts::FIRST
+        }
     }
 
     /// Retries HTTP/3 in the background if that is due. Calls use HTTP/2 meanwhile.

@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, ops::RangeInclusive, path::Path, sync::Arc, time::Duration};
 
 use api_input::pem;
-use api_quic::{DialError, ClientConnection, config::Transport, quinn};
+use api_quic::{ClientConnection, DialError, config::Transport, quinn};
 use futures::{FutureExt as _, future::BoxFuture};
 use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::{CertificateDer, ServerName};

@@ -184,7 +184,10 @@ fn blocks(file: &[u8]) -> Result<Vec<Block>, Problem> {
             None => {
                 no_lost_beginning(&text, outside..found.start).map_err(|at| problem(at, LOST_BEGINNING.to_owned()))?;
                 if !found.begins {
-                    return Err(problem(found.start, format!("`{label}` ends here but has no BEGIN line")));
+                    return Err(problem(
+                        found.start,
+                        format!("`{label}` ends here but has no BEGIN line"),
+                    ));
                 }
                 open = Some(found);
             }

@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 
 use crate::{
     error::{connection_lost, stream_lost, varint},
-    frames::{Frames, FrameBudget},
+    frames::{FrameBudget, Frames},
     stream::{BidiStream, RecvStream, SendStream},
 };
 

@@ -139,7 +139,11 @@ impl Frames {
                 ParseState::Opaque => return Ok(bytes.len()),
                 ParseState::Type => {
                     let Some((of, length)) = varint(rest) else { break };
-                    self.at = if of == CONTROL { ParseState::Data(0) } else { ParseState::Opaque };
+                    self.at = if of == CONTROL {
+                        ParseState::Data(0)
+                    } else {
+                        ParseState::Opaque
+                    };
                     at += length;
                 }
                 ParseState::Data(0) => {

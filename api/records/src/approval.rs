@@ -95,7 +95,9 @@ fn hint(approval: &Approval) -> String {
     let who = match (approval.approvers.scope(), left) {
         (Scope::Operate, _) => format!("a person other than {requester} with mesh.operate"),
         (Scope::Admin, 2..) => format!("two persons other than {requester} with mesh.admin"),
-        (Scope::Admin, _) if approval.agreed() > 0 => format!("a third person, other than {requester}, with mesh.admin"),
+        (Scope::Admin, _) if approval.agreed() > 0 => {
+            format!("a third person, other than {requester}, with mesh.admin")
+        }
         (Scope::Admin, _) => format!("a person other than {requester} with mesh.admin"),
     };
     format!("{who} {run} `mesh approvals approve {id}`")

@@ -392,10 +392,7 @@ mod tests {
             (Raft::NotLeader { leader: None }, true),
         ] {
             let error = Error::from(error);
-            assert!(
-                error.is_retryable(),
-                "a failed read is retryable: {error}"
-            );
+            assert!(error.is_retryable(), "a failed read is retryable: {error}");
             assert!(error.clone().of_change(true).is_retryable(), "{error}");
             let change = error.of_change(false);
             let problem = change.problem();

@@ -15,7 +15,7 @@ use raft::env::ConnInfo;
 use statemachine::{
     MeshState, NamespaceId, NodeId, PeerId, Refusal, Rejection,
     load::{Loads, Snapshots},
-    presence::{HeartbeatState, ReplicatedHealth, MassSilence, Report},
+    presence::{HeartbeatState, MassSilence, ReplicatedHealth, Report},
     rebalance::control::Explanation,
     record::PlanBody,
 };

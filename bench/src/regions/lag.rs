@@ -32,8 +32,7 @@ impl Sample {
         let sent = Instant::now();
         let status = call::<methods::GetReplication>(active, Default::default())?;
         let passive = status.clusters.iter().find(|cluster| cluster.id != status.active);
-        let passive =
-            passive.ok_or_else(|| Error::Invalid("cannot read the lag: no passive is listed".to_owned()))?;
+        let passive = passive.ok_or_else(|| Error::Invalid("cannot read the lag: no passive is listed".to_owned()))?;
         Ok(Self {
             at: sent + sent.elapsed() / 2,
             passive_revision,

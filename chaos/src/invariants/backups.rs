@@ -30,15 +30,18 @@ fn holds(restored: &Restored, summary: &BackupSummary, node: &Node, name: &str, 
     });
     let unit = node.unit(at);
     let is_history = unit.is_some_and(|recorded| {
-        recorded.unit.position == summary.position && recorded.chain == summary.chain && recorded.digest == summary.digest
+        recorded.unit.position == summary.position
+            && recorded.chain == summary.chain
+            && recorded.digest == summary.digest
     });
     findings.check(is_history, || format!("{name} holds {summary:?}, history {unit:?}"));
     let (floor, whole) = (summary.floor.0.max(1), summary.revisions);
     findings.check(floor + whole == at.0 + 1, || {
         format!("{name} has {whole} revisions from {floor} to {at}")
     });
-    let goes_on =
-        summary.from == summary.position && summary.to.revision == at.next() && summary.to.timeline != summary.position.timeline;
+    let goes_on = summary.from == summary.position
+        && summary.to.revision == at.next()
+        && summary.to.timeline != summary.position.timeline;
     findings.check(goes_on, || {
         format!("{name} is restored from {} to {}", summary.from, summary.to)
     });

@@ -53,7 +53,10 @@ fn versions(node: &Node, findings: &mut Findings) {
             let Some(key) = change.key() else { continue };
             let known = records.get(&key);
             findings.check(known == change.before.as_ref(), || {
-                format!("{}: {key:?} does not match the change's previous value", recorded.unit.position)
+                format!(
+                    "{}: {key:?} does not match the change's previous value",
+                    recorded.unit.position
+                )
             });
             let before = change.before.as_ref().map_or(0, |record| record.meta().version);
             match &change.after {

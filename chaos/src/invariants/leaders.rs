@@ -6,7 +6,9 @@ use crate::evidence::Evidence;
 pub(super) fn check(evidence: &Evidence) -> Findings {
     let mut findings = Findings::default();
     for (term, leaders) in &evidence.record.leaders {
-        findings.check(leaders.len() == 1, || format!("term {term} has the leaders {leaders:?}"));
+        findings.check(leaders.len() == 1, || {
+            format!("term {term} has the leaders {leaders:?}")
+        });
     }
     findings
 }

@@ -3,8 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use statemachine::{
-    ApplyOutcome, ClusterId, Command, Conditions, Entry, Hash, Idempotency, InitMesh, MeshId, NodeId, Origin, PatchPeer,
-    PeerId, Position, Proposal, Recorded, RegisterPeer, Revision, Stamp, State, TimelineId, apply,
+    ApplyOutcome, ClusterId, Command, Conditions, Entry, Hash, Idempotency, InitMesh, MeshId, NodeId, Origin,
+    PatchPeer, PeerId, Position, Proposal, Recorded, RegisterPeer, Revision, Stamp, State, TimelineId, apply,
     record::{Attributes, Overrides, PeerSpec},
 };
 

@@ -150,9 +150,11 @@ impl World {
     pub fn settle(&mut self) -> Result {
         self.heal()?;
         let start = clock::now();
-        self.until(PHASE_TIMEOUT, "one cluster to serve and all others to follow", |world| {
-            world.is_settled(start)
-        })?;
+        self.until(
+            PHASE_TIMEOUT,
+            "one cluster to serve and all others to follow",
+            |world| world.is_settled(start),
+        )?;
         for writer in self.layout.regions().into_iter().map(writer_in) {
             self.until(WRITE_WITHIN, &format!("{writer} to find the active cluster"), |world| {
                 world.workload.has_write(start, |ack| ack.key.starts_with(&writer))

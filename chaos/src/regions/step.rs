@@ -101,19 +101,23 @@ impl World {
                 .find_map(|machine| machine.witness_file.0.lock().clone())
         };
         let (vote_before, file_before) = (vote(self), witness_file(self));
-        self.until(PHASE_TIMEOUT, &format!("the step {}", step.name()), |world| match step {
-            Step::Begun => world.failover_step(source).is_some(),
-            Step::Frozen => world.is_frozen(source),
-            Step::FreezeReplicated => world.is_frozen(target),
-            Step::HandedOver => world.observer.role(source) == Role::Passive,
-            Step::HandOverReplicated | Step::Seized => world.observer.role(target) == Role::Active,
-            Step::Voted => vote(world) != vote_before,
-            Step::WitnessVoted => witness_file(world) != file_before,
-            Step::Fenced => world.observer.role(source) == Role::Fenced,
-            Step::SeedBegun | Step::SeedStaged | Step::SeedFinished => world
-                .machines_of(source)
-                .any(|machine| machine.instruments.lock().seed_steps.contains(&step)),
-        })?;
+        self.until(
+            PHASE_TIMEOUT,
+            &format!("the step {}", step.name()),
+            |world| match step {
+                Step::Begun => world.failover_step(source).is_some(),
+                Step::Frozen => world.is_frozen(source),
+                Step::FreezeReplicated => world.is_frozen(target),
+                Step::HandedOver => world.observer.role(source) == Role::Passive,
+                Step::HandOverReplicated | Step::Seized => world.observer.role(target) == Role::Active,
+                Step::Voted => vote(world) != vote_before,
+                Step::WitnessVoted => witness_file(world) != file_before,
+                Step::Fenced => world.observer.role(source) == Role::Fenced,
+                Step::SeedBegun | Step::SeedStaged | Step::SeedFinished => world
+                    .machines_of(source)
+                    .any(|machine| machine.instruments.lock().seed_steps.contains(&step)),
+            },
+        )?;
         self.note(format!("reached the step {}", step.name()));
         Ok(call)
     }

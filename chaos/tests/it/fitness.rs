@@ -126,7 +126,12 @@ impl World {
             .handles()
             .map(|(node, handle)| format!("{node}: {:?}", handle.status()))
             .collect();
-        format!("last write {}, reads {:?}\n{}", observed.write, observed.reads, nodes.join("\n"))
+        format!(
+            "last write {}, reads {:?}\n{}",
+            observed.write,
+            observed.reads,
+            nodes.join("\n")
+        )
     }
 
     fn on(&self, node: NodeId) -> Arc<Machine> {
@@ -373,7 +378,11 @@ fn without_a_majority_of_equal_states_mutations_are_refused() {
     assert_eq!(world.observed.lock().written, written, "{}", world.describe());
     assert!(world.no_alarm(), "without a majority, no node can be blamed");
     let leader = world.wait_for_leader();
-    assert!(world.read_of(leader).contains("Seen"), "reads go on: {}", world.describe());
+    assert!(
+        world.read_of(leader).contains("Seen"),
+        "reads go on: {}",
+        world.describe()
+    );
 }
 
 #[test]
@@ -405,7 +414,11 @@ fn full_disk_transfers_leadership_and_three_full_disks_pause_mutations() {
         revision(&world) <= before.map(|at| Revision(at.0 + 10)),
         "checkpoints alone go on"
     );
-    assert!(world.leader().is_some(), "a leader remains, to serve reads: {}", world.describe());
+    assert!(
+        world.leader().is_some(),
+        "a leader remains, to serve reads: {}",
+        world.describe()
+    );
     for node in (1..=NODES).map(NodeId) {
         assert!(world.read_of(node).contains("Seen"), "{}", world.describe());
         assert!(world.alarm(node, AlarmKind::NoSpace));

@@ -86,9 +86,12 @@ fn log_that_is_purged_under_a_slow_snapshot_is_caught() {
 
 #[test]
 fn timeouts_that_ignore_the_latency_are_caught() {
-    caught("fixed-timeouts", "liveness", "after all faults were healed", |topology, _| {
-        topology.is_far() && topology.voters == 3
-    });
+    caught(
+        "fixed-timeouts",
+        "liveness",
+        "after all faults were healed",
+        |topology, _| topology.is_far() && topology.voters == 3,
+    );
 }
 
 #[test]

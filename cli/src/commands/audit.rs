@@ -2,10 +2,10 @@
 
 mod checkpoints;
 mod export;
+mod filter;
 mod list;
 mod tail;
 mod verify;
-mod filter;
 
 use clap::Subcommand;
 

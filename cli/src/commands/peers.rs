@@ -8,10 +8,10 @@ mod get;
 mod label;
 mod list;
 mod register;
+mod selection;
 mod set;
 mod uncordon;
 mod undrain;
-mod selection;
 
 use clap::Subcommand;
 

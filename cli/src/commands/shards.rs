@@ -13,9 +13,9 @@ mod move_to;
 mod pause;
 mod rebalance;
 mod resume;
+mod selection;
 mod simulate;
 mod watch;
-mod selection;
 
 use clap::Subcommand;
 

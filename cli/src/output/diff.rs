@@ -74,11 +74,7 @@ fn flat<M: Message + Name>(message: Option<&M>) -> Result<BTreeMap<String, Strin
     let mut leaves = BTreeMap::new();
     if let Some(message) = message {
         let value = proto::json::to_value(message).map_err(|error| {
-            Failure::found(
-                "internal",
-                format!("cannot compare the record: {error}"),
-                "use -o json",
-            )
+            Failure::found("internal", format!("cannot compare the record: {error}"), "use -o json")
         })?;
         collect(&value, String::new(), &mut leaves);
         leaves.retain(|field, _| !BOOKKEEPING.contains(&field.as_str()));

@@ -255,7 +255,10 @@ async fn selector_continues_after_a_rejected_peer() {
         .map(|asked| asked.message::<CordonPeerRequest>().idempotency_key)
         .collect();
     assert_eq!(keys.len(), records::peers().len(), "one request per peer");
-    assert!(keys.windows(2).all(|pair| pair[0] != pair[1]), "each request has its own key");
+    assert!(
+        keys.windows(2).all(|pair| pair[0] != pair[1]),
+        "each request has its own key"
+    );
     for line in [
         "peers cordon -l zone=a --if-match e1",
         "peers uncordon -l zone=a --idempotency-key k",

@@ -58,7 +58,11 @@ async fn truncated_list_is_noted_on_stderr_in_every_format() {
         );
         for (line, exit) in [("shards simulate --without p1", 0), ("shards diff --from 1", 1)] {
             let ran = mesh(&node, &format!("{line} -o {format}")).await;
-            assert!(ran.exit == exit && ran.err.contains("is truncated"), "{line}: {}", ran.err);
+            assert!(
+                ran.exit == exit && ran.err.contains("is truncated"),
+                "{line}: {}",
+                ran.err
+            );
         }
     }
 }

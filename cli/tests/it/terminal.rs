@@ -296,7 +296,8 @@ async fn change_of_settings_asks_at_a_terminal_if_it_deletes_history() {
                 .says("GetConfig", [Reply::at(answer, 43)]);
             let (ended, seen) = on_terminal(&node, line, typed).await;
             assert_eq!(ended, exit, "{line}: {seen}");
-            let asked = seen.contains("This permanently deletes 30 revisions of history and audit (1 to 30, made from ");
+            let asked =
+                seen.contains("This permanently deletes 30 revisions of history and audit (1 to 30, made from ");
             assert_eq!(asked, !typed.is_empty(), "{line}: {seen}");
             let mut requests = node.asked();
             requests.retain(|asked| asked.method == method);

@@ -242,7 +242,9 @@ impl TrailIndex {
         };
         if broken {
             let (kind, id) = (&change.kind, &change.id);
-            self.complain(format!("revision {revision} does not start from the last version of {kind}/{id}"));
+            self.complain(format!(
+                "revision {revision} does not start from the last version of {kind}/{id}"
+            ));
         }
         if let (Some(Form::Peer(before)), Some(Form::Peer(after))) = (&before, &after)
             && changed(&before.labels, &after.labels).is_some()

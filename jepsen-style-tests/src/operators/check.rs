@@ -8,7 +8,7 @@ use std::{
 use proto::v1::{approval::Status, audit_record::Outcome};
 
 use super::{
-    book::{TrailIndex, Row},
+    book::{Row, TrailIndex},
     journal::{End, Entry},
     watchers::{WatchLog, WatchSubject},
 };
@@ -103,7 +103,9 @@ fn check_request(number: u64, entries: &[&Entry], rows: &[Row], book: &TrailInde
     for entry in entries {
         let wrong = match (&entry.end, original) {
             (End::Done { .. } | End::Staged { .. } | End::Rejected { .. }, None) => Some("no audit record of it"),
-            (End::Done { .. }, Some(row)) if row.outcome != Outcome::Applied => Some("acknowledged, but not applied in the trail"),
+            (End::Done { .. }, Some(row)) if row.outcome != Outcome::Applied => {
+                Some("acknowledged, but not applied in the trail")
+            }
             (End::Done { revision, .. }, Some(row)) if *revision != row.revision => Some("at another revision"),
             (End::Staged { approval, .. }, Some(row))
                 if row.outcome != Outcome::Staged || row.approval != *approval =>
@@ -213,7 +215,9 @@ fn marks(journal: &[Entry], book: &TrailIndex) -> Vec<String> {
     }
     for (mark, found) in &book.marks {
         if !known.contains(mark) {
-            complaints.push(format!("no operator requested {mark}, which appeared at revisions {found:?}"));
+            complaints.push(format!(
+                "no operator requested {mark}, which appeared at revisions {found:?}"
+            ));
         }
     }
     for (target, (done, unknown)) in counted {
@@ -277,7 +281,9 @@ fn refusals(evidence: &Evidence) -> Vec<String> {
         }
     }
     for line in evidence.book.refusals.keys().filter(|line| !made.contains_key(*line)) {
-        complaints.push(format!("the refusal `{line}` is in the trail, but no operator received it"));
+        complaints.push(format!(
+            "the refusal `{line}` is in the trail, but no operator received it"
+        ));
     }
     // The excess of a burst is only counted. Refusals that a killed node had not committed are only in its file.
     if missing > evidence.book.suppressed && !evidence.killed {

@@ -249,8 +249,5 @@ async fn settings(root: &Client, wanted: &[(&str, &str)]) -> Result<()> {
         settings,
         ..PatchConfigRequest::default()
     };
-    root.patch_config(request)
-        .await
-        .doing("configuring the mesh")
-        .map(drop)
+    root.patch_config(request).await.doing("configuring the mesh").map(drop)
 }

@@ -92,11 +92,7 @@ const PLANTED: &[(&str, Plant, &str)] = &[
         rejection_lost,
         "no audit record of it",
     ),
-    (
-        "a retry that is not in the trail",
-        retry_lost,
-        "responses were replays",
-    ),
+    ("a retry that is not in the trail", retry_lost, "responses were replays"),
     ("a lost update", lost_update, "by one"),
     (
         "an answer that shows another record",

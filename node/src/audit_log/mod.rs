@@ -198,9 +198,7 @@ impl Writer {
                 (writer, outcome)
             });
             let Ok((same, outcome)) = written.await else {
-                tracing::error!(
-                    "audit file writer failed; restart the node to resume writing"
-                );
+                tracing::error!("audit file writer failed; restart the node to resume writing");
                 return;
             };
             writer = same;

@@ -69,10 +69,15 @@ pub fn renew(ca: &Authority, cert_file: &Path, key_file: &Path, days: u32) -> Re
         names.push(match name {
             GeneralName::URI(text) => uri(text)?,
             GeneralName::DNSName(text) => host_name(text)?,
-            GeneralName::IPAddress(bytes) => SanType::IpAddress(
-                ip(bytes).ok_or_else(|| content(cert_file, "invalid IP address length".to_owned()))?,
-            ),
-            other => return Err(content(cert_file, format!("unsupported subject alternative name: {other}"))),
+            GeneralName::IPAddress(bytes) => {
+                SanType::IpAddress(ip(bytes).ok_or_else(|| content(cert_file, "invalid IP address length".to_owned()))?)
+            }
+            other => {
+                return Err(content(
+                    cert_file,
+                    format!("unsupported subject alternative name: {other}"),
+                ));
+            }
         });
     }
     ca.sign(params(&identity, names), &key, days)

@@ -148,8 +148,12 @@ pub(super) fn across(config: &Config, bindings: &[Place], problems: &mut Problem
         for (scope, kind) in [("mesh.peer", "peer"), ("mesh.join", "service")] {
             if !grants_only_to(&config.mesh.id, binding, scope, kind) {
                 let named = principal(binding);
-                let why = format!("`scopes`: `{scope}` is only for {kind}s, and {named:?} is not a {kind} of this mesh");
-                let help = format!("for example \"spiffe://{}/{kind}/*\", without a subject", config.mesh.id);
+                let why =
+                    format!("`scopes`: `{scope}` is only for {kind}s, and {named:?} is not a {kind} of this mesh");
+                let help = format!(
+                    "for example \"spiffe://{}/{kind}/*\", without a subject",
+                    config.mesh.id
+                );
                 problems.add(place, why, Some(help));
             }
         }

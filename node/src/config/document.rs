@@ -278,7 +278,11 @@ impl<'d> Document<'d> {
                     entries.rename(&former_of(section), problems);
                     sections.insert(section.to_owned(), entries);
                 }
-                other => problems.add(&place, format!("`{section}` must be a section, not {}", kind(other)), None),
+                other => problems.add(
+                    &place,
+                    format!("`{section}` must be a section, not {}", kind(other)),
+                    None,
+                ),
             }
         }
         for (variable, value) in &overrides.0 {

@@ -78,8 +78,7 @@ impl Setting for u64 {
         let value = match found.value {
             DeValue::Integer(integer) => {
                 let digits = integer.as_str().replace('_', "");
-                i128::from_str_radix(&digits, integer.radix())
-                    .map_err(|_| format!("{digits} is out of range"))?
+                i128::from_str_radix(&digits, integer.radix()).map_err(|_| format!("{digits} is out of range"))?
             }
             DeValue::String(text) => match (text.trim().replace('_', "").parse(), rule.unit_ms) {
                 (Ok(value), _) => value,

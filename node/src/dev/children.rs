@@ -141,10 +141,7 @@ impl Children {
             if let Some(pid) = pid
                 && let Err(error) = kill_process(pid, Signal::TERM)
             {
-                eprintln!(
-                    "cannot stop {} (pid {}): {error}",
-                    child.process.name, child.pid
-                );
+                eprintln!("cannot stop {} (pid {}): {error}", child.process.name, child.pid);
             }
         }
         let deadline = tokio::time::Instant::now() + STOP_WITHIN;

@@ -16,12 +16,8 @@ use super::plan::{DevNode, Plan, Process, Region};
 
 /// Writes a file atomically.
 pub fn write(path: &Path, text: &str, secrecy: Secrecy) -> Result<(), Failure> {
-    files::replace(path, text.as_bytes(), secrecy).map_err(|error| {
-        Failure::new(
-            Exit::Directory,
-            format!("cannot write {}: {error}", path.display()),
-        )
-    })
+    files::replace(path, text.as_bytes(), secrecy)
+        .map_err(|error| Failure::new(Exit::Directory, format!("cannot write {}: {error}", path.display())))
 }
 
 /// Writes all files. Returns the context that names every node.

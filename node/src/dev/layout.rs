@@ -123,12 +123,7 @@ impl Layout {
 }
 
 fn hold(marker: &Path, directory: &Path) -> Result<File, Failure> {
-    let failed = |error: io::Error| {
-        Failure::new(
-            Exit::Directory,
-            format!("cannot lock {}: {error}", marker.display()),
-        )
-    };
+    let failed = |error: io::Error| Failure::new(Exit::Directory, format!("cannot lock {}: {error}", marker.display()));
     let file = File::open(marker).map_err(failed)?;
     match flock(&file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(file),

@@ -56,7 +56,11 @@ impl RestoreDirectory {
         for entry in std::fs::read_dir(path).map_err(unreadable)? {
             let entry = entry.map_err(unreadable)?;
             let name = entry.file_name();
-            if name == "LOCK" || name == UNFINISHED || name == PARTIAL_UNFINISHED || folders::belongs_to_file_system(&name) {
+            if name == "LOCK"
+                || name == UNFINISHED
+                || name == PARTIAL_UNFINISHED
+                || folders::belongs_to_file_system(&name)
+            {
                 continue;
             }
             // A node that was killed during its first start leaves only this file.

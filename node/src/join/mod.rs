@@ -133,10 +133,9 @@ impl CheckedJoinToken {
                 Ok(())
             }
             Err(JoinError::Fatal(fatal)) => Err(fatal.into()),
-            Err(error @ (JoinError::Refused { .. } | JoinError::Shut { .. })) => Err(Failure::new(
-                Exit::Config,
-                format!("cannot join the cluster: {error}"),
-            )),
+            Err(error @ (JoinError::Refused { .. } | JoinError::Shut { .. })) => {
+                Err(Failure::new(Exit::Config, format!("cannot join the cluster: {error}")))
+            }
             Err(error @ JoinError::Late { .. }) => Err(Failure::new(
                 Exit::Failed,
                 format!("{error}. Run the same command again to retry"),

@@ -121,8 +121,11 @@ impl Connector {
     pub(super) fn check_identity(&self, connection: &Connection, expect: &ExpectedIdentity) -> Result<(), LinkError> {
         let (uri, own) = (&connection.identity.uri, self.mesh.as_str());
         let wanted = match (expect, Identity::parse(uri).filter(|found| found.mesh() == own)) {
-            (ExpectedIdentity::Cluster(id), Some(Identity::Node { cluster, .. })) if cluster == id.as_str() => return Ok(()),
-            (ExpectedIdentity::AnyCluster, Some(Identity::Node { .. })) | (ExpectedIdentity::Witness, Some(Identity::Witness { .. })) => {
+            (ExpectedIdentity::Cluster(id), Some(Identity::Node { cluster, .. })) if cluster == id.as_str() => {
+                return Ok(());
+            }
+            (ExpectedIdentity::AnyCluster, Some(Identity::Node { .. }))
+            | (ExpectedIdentity::Witness, Some(Identity::Witness { .. })) => {
                 return Ok(());
             }
             (ExpectedIdentity::Cluster(id), _) => format!("a node of cluster {id}"),

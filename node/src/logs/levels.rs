@@ -119,7 +119,11 @@ impl Levels {
     /// Ends the temporary filter `number`, unless another has replaced it.
     fn end(&self, number: u64) {
         let mut state = self.state();
-        if state.temporary.as_ref().is_none_or(|temporary| temporary.number != number) {
+        if state
+            .temporary
+            .as_ref()
+            .is_none_or(|temporary| temporary.number != number)
+        {
             return;
         }
         let restored = self.restore_configured(&mut state);

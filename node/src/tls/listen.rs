@@ -172,7 +172,12 @@ impl Acceptor {
     }
 }
 
-async fn handshake(door: ListenerKind, certificates: &Certificates, stream: TcpStream, peer: SocketAddr) -> io::Result<Ready> {
+async fn handshake(
+    door: ListenerKind,
+    certificates: &Certificates,
+    stream: TcpStream,
+    peer: SocketAddr,
+) -> io::Result<Ready> {
     stream.set_nodelay(true)?;
     let current = certificates.current();
     let config = match door {

@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use rustls::pki_types::CertificateDer;
 
-use raft::env::{PeerIdentity, IdentityStatus, IdentityRevoker};
+use raft::env::{IdentityRevoker, IdentityStatus, PeerIdentity};
 
 use super::expiry;
 use crate::certs::{identity, serial};

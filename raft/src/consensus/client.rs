@@ -22,7 +22,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
 use crate::consensus::commit_notices::Appends;
 use crate::consensus::timing::Timing;
-use crate::net::conn::{PendingResponse, Conn};
+use crate::net::conn::{Conn, PendingResponse};
 use crate::net::message::{AppendOutcome, Lane, Message, TransferOutcome};
 use crate::net::pool::Pool;
 use crate::net::{NetError, transfer};
@@ -186,7 +186,12 @@ where
 }
 
 /// Sends one append without waiting for the response.
-async fn send(conn: &Conn, request: AppendEntriesRequest<TypeConfig>, session: u64, deadline: Instant) -> PendingAppend {
+async fn send(
+    conn: &Conn,
+    request: AppendEntriesRequest<TypeConfig>,
+    session: u64,
+    deadline: Instant,
+) -> PendingAppend {
     let last = request.entries.last().map(RaftEntry::log_id).or(request.prev_log_id);
     let rows = request.entries.into_iter().map(|mut entry| entry.row()).collect();
     let message = Message::Append {

@@ -46,7 +46,13 @@ impl LeaderCheck {
 
     /// Checks the leader until the task is aborted. Skips a silent leader, because silence proves nothing about its
     /// quorum.
-    pub(crate) async fn run(self: Arc<Self>, raft: Raft, reads: Reads, leader_contact: Arc<LeaderContact>, timing: Arc<Timing>) {
+    pub(crate) async fn run(
+        self: Arc<Self>,
+        raft: Raft,
+        reads: Reads,
+        leader_contact: Arc<LeaderContact>,
+        timing: Arc<Timing>,
+    ) {
         loop {
             sleep(PERIOD).await;
             let leader = {

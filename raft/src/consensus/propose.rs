@@ -178,7 +178,12 @@ impl Proposer {
     }
 
     /// Proposes an unstamped entry, forwarding it if another node is the leader.
-    pub(crate) async fn propose_or_forward(&self, pool: &Pool, entry: Entry, deadline: Instant) -> Result<ForwardedProposal, Error> {
+    pub(crate) async fn propose_or_forward(
+        &self,
+        pool: &Pool,
+        entry: Entry,
+        deadline: Instant,
+    ) -> Result<ForwardedProposal, Error> {
         let (leader, endpoint) = match leader_of(&self.raft) {
             Some((leader, _)) if leader == self.own.0 => return self.propose_entry(entry, deadline).await,
             Some((leader, Some(endpoint))) => (leader, endpoint),

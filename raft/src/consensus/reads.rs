@@ -270,7 +270,9 @@ impl Follower {
         match answer {
             Ok(answer) => Ok(Some(answer)),
             Err(NetError::Timeout) => Err(Error::unavailable("the leader does not answer")),
-            Err(error) => Err(Error::unavailable(format!("cannot get a read index from the leader: {error}"))),
+            Err(error) => Err(Error::unavailable(format!(
+                "cannot get a read index from the leader: {error}"
+            ))),
         }
     }
 }

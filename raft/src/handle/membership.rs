@@ -162,7 +162,8 @@ impl Handle {
             let known = cluster.node(node).is_some();
             return known.then_some(RemovalState::Unlisted).ok_or_else(|| no_member(node));
         };
-        self.check_quorum_after(Change::Remove { node, force }, deadline).await?;
+        self.check_quorum_after(Change::Remove { node, force }, deadline)
+            .await?;
         Ok(match member.voter {
             true => RemovalState::Voter,
             false => RemovalState::Learner,

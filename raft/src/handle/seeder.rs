@@ -1,7 +1,7 @@
 //! Turns the bytes of another cluster's backup into the log entries of a seeding.
 
 use statemachine::backup::{Damage, Decoder, Part};
-use statemachine::seed::{self, Outcome, Refused, Seed, Step, SeedSummary};
+use statemachine::seed::{self, Outcome, Refused, Seed, SeedSummary, Step};
 use statemachine::{ApplyOutcome, Entry, Rejection};
 use tokio::time::Instant;
 

@@ -75,7 +75,10 @@ fn take(bytes: &mut Bytes) -> Result<Bytes, String> {
     }
     let length = bytes.get_u32() as usize;
     if bytes.remaining() < length {
-        return Err(format!("a part has {length} bytes, but only {} are left in the frame", bytes.remaining()));
+        return Err(format!(
+            "a part has {length} bytes, but only {} are left in the frame",
+            bytes.remaining()
+        ));
     }
     Ok(bytes.split_to(length))
 }

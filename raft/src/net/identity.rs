@@ -150,10 +150,7 @@ pub(crate) type Refusal = (RefusalCode, String);
 /// Returns the node id in a certificate, if it belongs to `own`'s cluster.
 pub(crate) fn node_of(own: &Identity, shown: Option<&PeerIdentity>) -> Result<NodeId, Refusal> {
     let Some(shown) = shown else {
-        return Err((
-            RefusalCode::NoCertificate,
-            "a node certificate is required".into(),
-        ));
+        return Err((RefusalCode::NoCertificate, "a node certificate is required".into()));
     };
     let not_a_node = || (RefusalCode::NotANode, format!("{} is not a node", shorten(&shown.uri)));
     let path = shown.uri.strip_prefix("spiffe://").ok_or_else(not_a_node)?;
@@ -167,7 +164,11 @@ pub(crate) fn node_of(own: &Identity, shown: Option<&PeerIdentity>) -> Result<No
         return Err(not_a_node());
     }
     if mesh != own.mesh.as_str() {
-        let detail = format!("this is mesh {}, but the certificate belongs to {}", own.mesh, shorten(mesh));
+        let detail = format!(
+            "this is mesh {}, but the certificate belongs to {}",
+            own.mesh,
+            shorten(mesh)
+        );
         return Err((RefusalCode::ForeignMesh, detail));
     }
     if cluster != own.cluster.as_str() {

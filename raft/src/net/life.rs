@@ -99,7 +99,9 @@ impl Lives {
         };
         let (boots, shown) = (facts.incarnation.boots, life.incarnation.boots);
         let what = match stale {
-            Stale::Older => format!("is an old copy: it was started {shown} times, but the cluster has recorded {boots} starts"),
+            Stale::Older => {
+                format!("is an old copy: it was started {shown} times, but the cluster has recorded {boots} starts")
+            }
             Stale::Forked => format!("is a copy that was started {shown} times, as often as its original"),
             Stale::Foreign => "is neither new nor the one that the cluster has recorded".to_owned(),
         };

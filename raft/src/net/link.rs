@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use crate::env::{BoxStream, Clock, Dial, PeerIdentity, Purpose, Target};
 use crate::net::conn::Conn;
 use crate::net::frame::{self, Frame, HELLO_BYTES_MAX};
-use crate::net::identity::{Identity, RefusalCode, node_of, check_not_expired};
+use crate::net::identity::{Identity, RefusalCode, check_not_expired, node_of};
 use crate::net::life::{Life, Lives};
 use crate::net::message::{Lane, Message};
 use crate::net::refused_by::RefusedBy;
@@ -194,7 +194,9 @@ impl Dialer {
         match found.and_then(|found| self.lives.judge_key(found, info.identity.as_ref()).map(|()| found)) {
             Ok(found) if found == expected => {}
             Ok(found) => {
-                return Err(NetError::Unreachable(format!("the address belongs to node {found}, not {node}")));
+                return Err(NetError::Unreachable(format!(
+                    "the address belongs to node {found}, not {node}"
+                )));
             }
             Err((code, detail)) => {
                 return Err(NetError::Unreachable(format!(

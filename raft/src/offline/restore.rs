@@ -167,6 +167,8 @@ fn apply_first(state: &mut State, proposal: Proposal) -> Result<Vec<rows::RowCha
         | ApplyOutcome::ReplicationRefused(_)
         | ApplyOutcome::Cluster(_)
         | ApplyOutcome::Batch(_)
-        | ApplyOutcome::Seed(_) => Err(EngineError::corrupt("backup", "the restore command returned an unexpected result").into()),
+        | ApplyOutcome::Seed(_) => {
+            Err(EngineError::corrupt("backup", "the restore command returned an unexpected result").into())
+        }
     }
 }

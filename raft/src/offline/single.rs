@@ -10,7 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use openraft::EntryPayload;
 use openraft::entry::RaftEntry;
 use statemachine::codec::{self, Format};
-use statemachine::{ApplyOutcome, Entry, NodeId, Origin, Position, Proposal, RecoverMesh, Stamp, State, TimelineId, cluster};
+use statemachine::{
+    ApplyOutcome, Entry, NodeId, Origin, Position, Proposal, RecoverMesh, Stamp, State, TimelineId, cluster,
+};
 
 use crate::consensus::recovery;
 use crate::engine::checksum::seal;
@@ -84,7 +86,10 @@ impl OfflineNode {
                 EntryPayload::Normal(command) => {
                     let entry = codec::decode(Format::Entry, &command.0)
                         .map_err(|error| EngineError::undecodable("table log", &error))?;
-                    is_seeded |= matches!(statemachine::apply(&mut state, &entry).outcome, ApplyOutcome::Seed(Ok(_)));
+                    is_seeded |= matches!(
+                        statemachine::apply(&mut state, &entry).outcome,
+                        ApplyOutcome::Seed(Ok(_))
+                    );
                 }
             }
             Ok(())
@@ -115,7 +120,12 @@ impl OfflineNode {
     ///
     /// # Errors
     /// The disk failed, or `own` is not a member, in which case nothing was changed.
-    pub fn force_single(&self, log: &dyn Engine, own: &Identity, recovered: RecoveryRequest) -> Result<(), EngineError> {
+    pub fn force_single(
+        &self,
+        log: &dyn Engine,
+        own: &Identity,
+        recovered: RecoveryRequest,
+    ) -> Result<(), EngineError> {
         let Some(endpoint) = self.members.get(&own.node) else {
             return Err(EngineError::Foreign {
                 place: "log store".to_owned(),

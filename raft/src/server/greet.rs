@@ -82,8 +82,9 @@ impl Server {
         };
         let offered = Versions::offered(protocol, id);
         let Some(version) = SPOKEN.agree(offered) else {
-            let detail =
-                format!("this node supports {SPOKEN} of the node-to-node protocol, but the other node supports {offered}");
+            let detail = format!(
+                "this node supports {SPOKEN} of the node-to-node protocol, but the other node supports {offered}"
+            );
             return Err((RefusalCode::Protocol, detail));
         };
         if mesh != self.own.mesh.as_str() {

@@ -129,9 +129,7 @@ fn join_refusal(why: InvitationRefused, node: NodeId) -> (JoinRefusal, String) {
     match why {
         InvitationRefused::Unknown => (
             JoinRefusal::TokenInvalid,
-            format!(
-                "the token matches no invitation of node {node}; a newer invitation replaces an older one"
-            ),
+            format!("the token matches no invitation of node {node}; a newer invitation replaces an older one"),
         ),
         InvitationRefused::Expired => (
             JoinRefusal::TokenExpired,

@@ -206,5 +206,10 @@ fn row(table: Table, key: &Bytes, sealed: &Bytes) -> Result<Row, EngineError> {
     let known = rows::Table::ALL.into_iter().find(|known| engine_table(*known) == table);
     known
         .and_then(|known| Row::new(known, bare_key(key).to_vec(), value.to_vec()))
-        .ok_or_else(|| EngineError::io("backup", io::Error::other(format!("table {table} does not belong in a backup"))))
+        .ok_or_else(|| {
+            EngineError::io(
+                "backup",
+                io::Error::other(format!("table {table} does not belong in a backup")),
+            )
+        })
 }

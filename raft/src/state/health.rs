@@ -60,10 +60,7 @@ impl Health {
     pub fn set_corrupt(&self, detail: String) {
         let mut found = self.0.lock();
         if found.corrupt.is_none() {
-            tracing::error!(
-                detail,
-                "state corruption detected: this node stops serving"
-            );
+            tracing::error!(detail, "state corruption detected: this node stops serving");
             found.corrupt = Some(detail);
         }
     }

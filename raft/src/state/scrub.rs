@@ -148,9 +148,11 @@ impl Shared {
                 None => Current::decode(&sealed)
                     .map_err(ScrubError::Read)
                     .map(|row| current = Some(row)),
-                Some(name) => value(table, &key, &sealed)
-                    .map_err(ScrubError::Read)
-                    .and_then(|bytes| tally.row(name, &bare_key(&key), &bytes).map_err(ScrubError::RecountOutcome)),
+                Some(name) => value(table, &key, &sealed).map_err(ScrubError::Read).and_then(|bytes| {
+                    tally
+                        .row(name, &bare_key(&key), &bytes)
+                        .map_err(ScrubError::RecountOutcome)
+                }),
             };
             match counted {
                 Ok(()) => ControlFlow::Continue(()),

@@ -147,7 +147,11 @@ impl View {
             Some(error) => Err(error),
             None => {
                 outcome.map_err(failed)?;
-                if next <= last { self.check_not_compacted(next) } else { Ok(()) }
+                if next <= last {
+                    self.check_not_compacted(next)
+                } else {
+                    Ok(())
+                }
             }
         }
     }

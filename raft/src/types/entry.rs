@@ -88,9 +88,7 @@ impl LogEntry {
         Format::LogRow.check(version.into())?;
         let (term, index) = (number(&row[2..10]), number(&row[10..18]));
         if term.max(index) > NUMBER_MAX {
-            return Err(wrong(format!(
-                "term {term}, index {index}: out of range"
-            )));
+            return Err(wrong(format!("term {term}, index {index}: out of range")));
         }
         let log_id = log_id(term, index);
         let data = row.slice(HEADER_BYTES..row.len() - CHECKSUM_BYTES);

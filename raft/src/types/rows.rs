@@ -12,7 +12,9 @@ pub(crate) const NUMBER_MAX: u64 = 1 << 62;
 fn bounded<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
     let number = u64::deserialize(from)?;
     if number > NUMBER_MAX {
-        return Err(serde::de::Error::custom(format!("{number} is out of range for a term, index or node id")));
+        return Err(serde::de::Error::custom(format!(
+            "{number} is out of range for a term, index or node id"
+        )));
     }
     Ok(number)
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use meshkit_raft::Handle;
 use meshkit_raft::engine::Table;
-use meshkit_raft::single::{RecoveryRequest, OfflineNode};
+use meshkit_raft::single::{OfflineNode, RecoveryRequest};
 use meshkit_raft::testing::{self, Disks, Network, config, identity};
 use statemachine::{NodeId, Origin, TimelineId};
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use meshkit_raft::env::{Clock, PeerIdentity, Purpose, IdentityStatus, Target};
+use meshkit_raft::env::{Clock, IdentityStatus, PeerIdentity, Purpose, Target};
 use meshkit_raft::testing::{Network, SystemClock, config, endpoint, identity};
 use meshkit_raft::{Handle, RefusalCode};
 use statemachine::NodeId;

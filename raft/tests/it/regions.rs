@@ -17,8 +17,8 @@ use statemachine::backup::{Decoder, Encoder, Header, Part, Row};
 use statemachine::record::{ClusterSpec, Fencing};
 use statemachine::seed::SeedSummary;
 use statemachine::{
-    ApplyOutcome, ApplyCluster, Batch, BatchItem, ClusterId, Command, EnrollCluster, FEATURE_LEVEL, NodeId, Outcome, Seize,
-    Stamp, TimelineId, cluster, next_epoch,
+    ApplyCluster, ApplyOutcome, Batch, BatchItem, ClusterId, Command, EnrollCluster, FEATURE_LEVEL, NodeId, Outcome,
+    Seize, Stamp, TimelineId, cluster, next_epoch,
 };
 use tokio::time::{Instant, sleep};
 

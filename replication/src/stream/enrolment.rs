@@ -8,7 +8,8 @@ use raft::{Error, View};
 use statemachine::cluster::AlarmKind;
 use statemachine::record::Enrolled;
 use statemachine::{
-    ApplyOutcome, ClusterId, Command, Conditions, EnrollCluster, Origin, Outcome, Proposal, RecordProgress, Rejection, seed,
+    ApplyOutcome, ClusterId, Command, Conditions, EnrollCluster, Origin, Outcome, Proposal, RecordProgress, Rejection,
+    seed,
 };
 use tokio::time::{Instant, sleep};
 

@@ -172,7 +172,11 @@ impl Stream {
     }
 
     /// Fetches and applies one response. Returns a cause if the source demands a seeding.
-    async fn stream_once(&self, source: &ExpectedIdentity, session: &mut Session) -> Result<Option<SeedCause>, Failure> {
+    async fn stream_once(
+        &self,
+        source: &ExpectedIdentity,
+        session: &mut Session,
+    ) -> Result<Option<SeedCause>, Failure> {
         let fetch = Fetch {
             wait: true,
             any_node: session.failures > 0,

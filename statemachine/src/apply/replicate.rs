@@ -43,7 +43,13 @@ fn items(state: &mut State, entries: &[BatchItem], level: u32, rows: &mut Vec<Ro
 }
 
 /// Applies one unit without running its handler. `level` is the highest feature level that the unit may set.
-pub(super) fn apply_unit(state: &mut State, bytes: &[u8], chain: Hash, level: u32, rows: &mut Vec<RowChange>) -> ApplyOutcome {
+pub(super) fn apply_unit(
+    state: &mut State,
+    bytes: &[u8],
+    chain: Hash,
+    level: u32,
+    rows: &mut Vec<RowChange>,
+) -> ApplyOutcome {
     match check_unit(state, bytes, chain, level) {
         Ok(Some(unit)) => ApplyOutcome::Recorded(Arc::new(state.mesh.commit(unit, bytes.to_vec(), rows))),
         Ok(None) => ApplyOutcome::AlreadyApplied,

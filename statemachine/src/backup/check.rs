@@ -178,7 +178,10 @@ impl Check {
 
     fn row(&mut self, row: &Row) -> Result<(), VerifyError> {
         let table = row.table().ok_or(VerifyError::Table)?;
-        let place = TABLES.iter().position(|known| *known == table).ok_or(VerifyError::Table)?;
+        let place = TABLES
+            .iter()
+            .position(|known| *known == table)
+            .ok_or(VerifyError::Table)?;
         let here = (place, row.key.clone());
         if self.last.as_ref().is_some_and(|last| *last >= here) {
             return Err(VerifyError::Order(table));

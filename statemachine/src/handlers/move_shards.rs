@@ -15,7 +15,7 @@ use crate::{
     plan::{
         holders::Holders,
         room::RunningMoves,
-        shards::{PlacementStatus, is_first_placement, has_sent_heartbeat, placement_status},
+        shards::{PlacementStatus, has_sent_heartbeat, is_first_placement, placement_status},
     },
     record::{
         Cause, FencingToken, HandOff, Health, Kind, Move, MoveStep, Peer, PeerStatus, Shard, ShardId, ShardStatus,

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::room;
 use crate::{
     Effects, Handler, Hash, Record, Rejection, Rule, View, check,
-    record::{Approvers, SessionScope, Kind, Meta, Session},
+    record::{Approvers, Kind, Meta, Session, SessionScope},
 };
 
 /// Maximum number of sessions per subject. Beginning another ends the oldest.

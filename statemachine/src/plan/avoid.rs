@@ -138,7 +138,9 @@ impl MoveBackoff {
         if backoff.times > 0 && now_ms < backoff.until_ms {
             return;
         }
-        let wait_ms = BACKOFF_MIN_MS.saturating_mul(1 << backoff.times.min(16)).min(BACKOFF_MAX_MS);
+        let wait_ms = BACKOFF_MIN_MS
+            .saturating_mul(1 << backoff.times.min(16))
+            .min(BACKOFF_MAX_MS);
         backoff.times = backoff.times.saturating_add(1);
         backoff.until_ms = now_ms.saturating_add(wait_ms);
     }
@@ -147,7 +149,8 @@ impl MoveBackoff {
     #[must_use]
     pub fn avoided(&self, mesh: &MeshState, now_ms: u64) -> BTreeSet<&PeerId> {
         let backoffs = self.backoffs.iter();
-        let avoided = backoffs.filter(|(peer, backoff)| now_ms < backoff.until_ms || mesh.moving_to(peer).next().is_some());
+        let avoided =
+            backoffs.filter(|(peer, backoff)| now_ms < backoff.until_ms || mesh.moving_to(peer).next().is_some());
         avoided.map(|(peer, _)| peer).collect()
     }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     drain_peers,
-    shards::{about_to_drain, keeps, has_eligible_target},
+    shards::{about_to_drain, has_eligible_target, keeps},
 };
 use crate::{
     MeshState, NamespaceId, PeerId, Record,
@@ -78,7 +78,10 @@ pub fn progress(mesh: &MeshState, puts: &[Record]) -> Vec<Operation> {
         .collect();
     // Every node runs this for every entry, so all drains share one inspection budget.
     seen.inspected_max = INSPECTED_MAX / drains.len().max(1);
-    drains.into_iter().filter_map(|drain| seen.updated_drain(drain)).collect()
+    drains
+        .into_iter()
+        .filter_map(|drain| seen.updated_drain(drain))
+        .collect()
 }
 
 /// Describes the shards and replicas that a peer still holds when its drain ends early.
@@ -127,7 +130,9 @@ impl RoleCounts {
         let target = shard.moving.as_ref().map(|moving| &moving.to);
         let owner = shard.owner.iter().map(|peer| (peer, ShardRole::Owned));
         let copies = shard.replicas.iter().map(|peer| (peer, ShardRole::Copy));
-        owner.chain(copies).chain(target.map(|peer| (peer, ShardRole::Incoming)))
+        owner
+            .chain(copies)
+            .chain(target.map(|peer| (peer, ShardRole::Incoming)))
     }
 
     fn add(&mut self, seat: ShardRole) {

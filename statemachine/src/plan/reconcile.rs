@@ -12,7 +12,10 @@ use super::{
     hand_over::is_handing_over,
     holders::HoldersKey,
     room::{Begin, RunningMoves},
-    shards::{Members, Purpose, PlacementStatus, about_to_drain, is_first_placement, is_served, keeps, layout, placement_status},
+    shards::{
+        Members, PlacementStatus, Purpose, about_to_drain, is_first_placement, is_served, keeps, layout,
+        placement_status,
+    },
     targets::{Projection, Readiness, Targets},
 };
 use crate::{
@@ -80,7 +83,9 @@ pub fn has_homeless(mesh: &MeshState) -> bool {
 
 /// Returns the shards that need another owner or copy by the replicated state, some of them more than once.
 fn homeless(mesh: &MeshState) -> impl Iterator<Item = &ShardId> {
-    let losing = mesh.peers_after(None).filter(|peer| placement_status(peer) == PlacementStatus::Loses);
+    let losing = mesh
+        .peers_after(None)
+        .filter(|peer| placement_status(peer) == PlacementStatus::Loses);
     let lost = losing.flat_map(|peer| mesh.owned_by(&peer.id).chain(mesh.copied_by(&peer.id)));
     let short = mesh
         .namespaces_after(None)
@@ -137,7 +142,15 @@ pub fn round(mesh: &MeshState, now_ms: u64, avoid: &MoveBackoff, loads: &Loads) 
         }
         heaviest_first(&mut shards, loads);
         scheduler.blocked = false;
-        place(mesh, namespace, takers, &shards, &mut projection, &mut scheduler, &mut round);
+        place(
+            mesh,
+            namespace,
+            takers,
+            &shards,
+            &mut projection,
+            &mut scheduler,
+            &mut round,
+        );
     }
     round
 }

@@ -3,7 +3,7 @@
 
 use super::{
     by_load::{next_layout, ready},
-    shards::{Layout, Members, Purpose, PlacementStatus, keeps, layout, placement_status},
+    shards::{Layout, Members, PlacementStatus, Purpose, keeps, layout, placement_status},
     targets::Projection,
 };
 use crate::{
@@ -83,7 +83,10 @@ fn owner_stays(mesh: &MeshState, shard: &Shard) -> bool {
 
 /// Returns the peer that a shard should move to now, or `None` if it is in place or cannot move.
 fn bound_for<'a>(mesh: &MeshState, shard: &Shard, target: &'a Target) -> Option<&'a PeerId> {
-    wanted_at(shard, target).filter(|to| mesh.peer(to).is_some_and(|peer| placement_status(peer) == PlacementStatus::Takes))
+    wanted_at(shard, target).filter(|to| {
+        mesh.peer(to)
+            .is_some_and(|peer| placement_status(peer) == PlacementStatus::Takes)
+    })
 }
 
 /// Returns the target owner of an active shard that is not in place, even if that peer accepts no shards.

@@ -139,7 +139,8 @@ pub fn placement_status(peer: &Peer) -> PlacementStatus {
 /// Returns true if a peer may keep its shards.
 #[must_use]
 pub fn keeps(mesh: &MeshState, peer: &PeerId) -> bool {
-    mesh.peer(peer).is_some_and(|peer| placement_status(peer) != PlacementStatus::Loses)
+    mesh.peer(peer)
+        .is_some_and(|peer| placement_status(peer) != PlacementStatus::Loses)
 }
 
 /// Returns true if a shard has an owner that is neither dead nor starting.
@@ -164,7 +165,12 @@ pub fn has_sent_heartbeat(peer: &Peer) -> bool {
 
 /// Returns true if a peer other than `but` currently accepts new shards of the namespace: see [`Members::selected`].
 #[must_use]
-pub fn has_eligible_target(mesh: &MeshState, namespace: &NamespaceId, but: &PeerId, leaving: &BTreeSet<&PeerId>) -> bool {
+pub fn has_eligible_target(
+    mesh: &MeshState,
+    namespace: &NamespaceId,
+    but: &PeerId,
+    leaving: &BTreeSet<&PeerId>,
+) -> bool {
     let Some(holders) = Holders::of(mesh, namespace) else {
         return false;
     };

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 use super::{
     by_load::next_layout,
     holders::Holders,
-    shards::{Layout, Members, Purpose, PlacementStatus, has_sent_heartbeat, placement_status},
+    shards::{Layout, Members, PlacementStatus, Purpose, has_sent_heartbeat, placement_status},
     targets::Projection,
 };
 use crate::{
@@ -282,7 +282,11 @@ fn compare(
     for shard in mesh.shards_of(id) {
         let index = shard.id.index;
         let at = index as usize;
-        let keeps = |peer: &PeerId| peers.get(peer).is_some_and(|peer| placement_status(peer) != PlacementStatus::Loses);
+        let keeps = |peer: &PeerId| {
+            peers
+                .get(peer)
+                .is_some_and(|peer| placement_status(peer) != PlacementStatus::Loses)
+        };
         // Moving, paused and disabled shards stay with their owner.
         let stays = shard.status != ShardStatus::Active;
         let owner = if stays { shard.owner.as_ref() } else { after.owner(at) };

@@ -62,7 +62,9 @@ impl<'a> Eligibility<'a> {
             )
         });
         let target = mesh.peer(&planned.to).filter(|peer| {
-            holders.include(peer) && placement_status(peer) == PlacementStatus::Takes && !self.about_to_drain.contains(&peer.id)
+            holders.include(peer)
+                && placement_status(peer) == PlacementStatus::Takes
+                && !self.about_to_drain.contains(&peer.id)
         });
         let target = target.ok_or(Obstacle::Skip(SkipReason::TargetUnavailable))?;
         // A rollback restores an earlier placement, so the rules for choosing a new one do not apply.

@@ -55,7 +55,7 @@ pub use self::{
     rebalance_policy::{RebalanceMode, RebalancePolicy},
     rebalancer::{Findings, Newcomer, Outlier, Rebalancer, RebalancerState},
     revocation::Revocation,
-    session::{SessionScope, Session},
+    session::{Session, SessionScope},
     shard::{Cause, FencingToken, Move, MoveStep, Shard, ShardId, ShardStatus},
     topology::{Enrolled, Failover, FailoverStep, Hold, TailImport, Topology, Voter, VoterConfig, VoterVersion},
     weights::{EXTRA_WEIGHT, EXTRA_WEIGHTS_MAX, weighted_scorer},

@@ -120,11 +120,21 @@ impl MeshState {
         let records = records.chain(self.peers.values().map(|row| row.with_hash(Record::Peer)));
         let records = records.chain(self.operations.values().map(|row| row.with_hash(Record::Operation)));
         let records = records.chain(self.approvals.all.values().map(|row| row.with_hash(Record::Approval)));
-        let records = records.chain(self.shards.namespaces.values().map(|row| row.with_hash(Record::Namespace)));
+        let records = records.chain(
+            self.shards
+                .namespaces
+                .values()
+                .map(|row| row.with_hash(Record::Namespace)),
+        );
         let records = records.chain(self.shards.all.values().map(|row| row.with_hash(Record::Shard)));
         let records = records.chain(self.plans.heads.values().map(|row| row.with_hash(Record::Plan)));
         let records = records.chain(self.plans.bodies.values().map(|row| row.with_hash(Record::PlanBody)));
-        let records = records.chain(self.plans.rebalancer.iter().map(|row| row.with_hash(Record::Rebalancer)));
+        let records = records.chain(
+            self.plans
+                .rebalancer
+                .iter()
+                .map(|row| row.with_hash(Record::Rebalancer)),
+        );
         let records = records.chain(self.sessions.values().map(|row| row.with_hash(Record::Session)));
         let records = records.chain(self.revocations.values().map(|row| row.with_hash(Record::Revocation)));
         let mut records = records.chain(self.checkpoints.values().map(|row| row.with_hash(Record::Checkpoint)));
@@ -133,7 +143,9 @@ impl MeshState {
             let go_on = go_on && count.add(&rows::record_key(kind, &id), &record, hash)?;
             // The map key may be corrupt even if the record is intact.
             if self.record(kind, &id).is_none_or(|found| found != record) {
-                return Err(Mismatch(format!("{kind:?} {id} is in memory, but is not found by its id")));
+                return Err(Mismatch(format!(
+                    "{kind:?} {id} is in memory, but is not found by its id"
+                )));
             }
             Ok(go_on)
         })?;
@@ -162,7 +174,10 @@ impl MeshState {
         for (follows, what) in [
             (self.settings == settings, "the settings"),
             (self.running == running, "the list of running operations"),
-            (self.approvals.index_matches(), "the list of requests that wait for approval"),
+            (
+                self.approvals.index_matches(),
+                "the list of requests that wait for approval",
+            ),
             (self.shards.indexes_match(), "a list of shards"),
             (self.services_index_matches(), "the list of joined peers"),
             (recent, "position, chain or digest"),
@@ -185,10 +200,7 @@ impl Recount<'_> {
     fn add(&mut self, key: &[u8], record: &Record, hash: Hash) -> Result<bool, Mismatch> {
         let mut rows = Format::Record.levels().map(|level| record.encode(level));
         let Some(value) = rows.find(|value| row_hash(key, value) == hash) else {
-            return Err(Mismatch(format!(
-                "the record of row {} in memory is corrupt",
-                hex(key)
-            )));
+            return Err(Mismatch(format!("the record of row {} in memory is corrupt", hex(key))));
         };
         self.digest.add(hash);
         Ok((self.pace)(key.len() + value.len()))

@@ -2,7 +2,7 @@
 
 use meshkit_statemachine::{
     self as sm, ClusterId, Epoch, Event, Outcome, Rejection, RestoreMesh, Revision, TimelineId,
-    backup::{Check, VerifiedBackup, Decoder, Encoder, End, Header, Part, Row, TABLES, index_rows},
+    backup::{Check, Decoder, Encoder, End, Header, Part, Row, TABLES, VerifiedBackup, index_rows},
     record::{ClusterPhase, Kind},
     rows::{Table, history_key},
 };

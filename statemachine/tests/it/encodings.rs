@@ -148,7 +148,7 @@ mod level_2 {
         SetNamespacePolicy, ShapeNamespace, StepEnd, UndrainPeer,
         load::Loads,
         plan::reshape,
-        record::{Cause, HandOff, Health, SessionScope, NamespacePolicy, NamespaceSpec, Scope, ShardId, StrategyKind},
+        record::{Cause, HandOff, Health, NamespacePolicy, NamespaceSpec, Scope, SessionScope, ShardId, StrategyKind},
     };
 
     use super::*;

@@ -1,9 +1,9 @@
 //! M1, M2, M5: the effects and rejections of each command.
 
 use meshkit_statemachine::{
-    AdvanceDrain, ApplyOutcome, CancelOperation, CheckpointAudit, Command, Conditions, CordonPeer, DeregisterPeer, DrainPeer,
-    Entry, LoadError, NodeId, Outcome, PatchPeer, PatchPeerSpec, Rejection, Revision, UncordonPeer, UndrainPeer, apply,
-    cluster,
+    AdvanceDrain, ApplyOutcome, CancelOperation, CheckpointAudit, Command, Conditions, CordonPeer, DeregisterPeer,
+    DrainPeer, Entry, LoadError, NodeId, Outcome, PatchPeer, PatchPeerSpec, Rejection, Revision, UncordonPeer,
+    UndrainPeer, apply, cluster,
     record::{Attributes, OperationState, PeerStatus, Phase, Settings},
 };
 
@@ -429,7 +429,10 @@ fn the_cluster_partition_takes_no_revision_and_stays_out_of_the_digest() {
     );
     let head = world.state.cluster.audit_head();
     let again = apply(&mut world.state, &Entry::Cluster(remove));
-    assert!(matches!(again.outcome, ApplyOutcome::Cluster(cluster::Outcome::Unchanged)));
+    assert!(matches!(
+        again.outcome,
+        ApplyOutcome::Cluster(cluster::Outcome::Unchanged)
+    ));
     assert_eq!(world.state.cluster.audit_head(), head);
     assert_eq!(world.reload().cluster.audit_head(), head);
     assert!(world.reload().cluster.is_removed(NodeId(3)));

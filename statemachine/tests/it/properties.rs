@@ -2,10 +2,11 @@
 //! X1).
 
 use meshkit_statemachine::{
-    AdvanceDrain, ApplyOutcome, ApplyCluster, BeginSession, CancelOperation, ClusterId, Command, CordonPeer, DemoteCluster,
-    DeregisterPeer, DrainPeer, EndSessions, Entry, Hash, LoadError, Loader, NodeId, Outcome, PatchPeer, PromoteCluster,
-    Proposal, Record, RecordBackup, Recorded, RecoverMesh, Replicated, ReplicationRefused, RestoreMesh, Revision,
-    RollbackConfig, SetConfig, State, TimelineId, UncordonPeer, UndrainPeer, Unit, audit, check, dry_run, preview,
+    AdvanceDrain, ApplyCluster, ApplyOutcome, BeginSession, CancelOperation, ClusterId, Command, CordonPeer,
+    DemoteCluster, DeregisterPeer, DrainPeer, EndSessions, Entry, Hash, LoadError, Loader, NodeId, Outcome, PatchPeer,
+    PromoteCluster, Proposal, Record, RecordBackup, Recorded, RecoverMesh, Replicated, ReplicationRefused, RestoreMesh,
+    Revision, RollbackConfig, SetConfig, State, TimelineId, UncordonPeer, UndrainPeer, Unit, audit, check, dry_run,
+    preview,
     record::{ApprovalState, Approvers, ClusterPhase, ClusterSpec, Fencing, SessionScope},
     rows::Table,
 };

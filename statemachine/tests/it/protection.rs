@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use meshkit_statemachine::{
-    ApplyOutcome, ChangeNodes, Command, DeleteNamespace, DeregisterPeer, DrainPeerWithTerms, DrainPeers, Entry, Hash, Hold,
-    HoldShard, NodeAction, NodeId, Outcome, RollbackConfig, SetConfig, Stamp,
+    ApplyOutcome, ChangeNodes, Command, DeleteNamespace, DeregisterPeer, DrainPeerWithTerms, DrainPeers, Entry, Hash,
+    Hold, HoldShard, NodeAction, NodeId, Outcome, RollbackConfig, SetConfig, Stamp,
     cluster::{self, MemberKey},
     preview, protection,
     record::{ApprovalState, Approvers, DEFINITIONS, HandOff, Health, Scope, SettingUnit},
@@ -106,7 +106,11 @@ fn deregistering_a_serving_peer_falls_under_the_rule_for_drains() {
     world
         .run(shards::observe(&peer_id(1), Health::Alive, Health::Dead))
         .unwrap();
-    assert_eq!(asked(&world, deregister()), Approvers::None, "the peer no longer serves");
+    assert_eq!(
+        asked(&world, deregister()),
+        Approvers::None,
+        "the peer no longer serves"
+    );
 }
 
 #[test]

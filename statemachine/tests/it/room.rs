@@ -33,7 +33,12 @@ fn drain_obeys_move_limits_and_counts_progress() {
     assert_eq!(drain(&world).detail, format!("waits for {owned} shards to move"));
     let mut moved = 0;
     while moved < owned {
-        let round = reconcile::round(&world.state.mesh, world.now_ms, &MoveBackoff::default(), &Loads::default());
+        let round = reconcile::round(
+            &world.state.mesh,
+            world.now_ms,
+            &MoveBackoff::default(),
+            &Loads::default(),
+        );
         // The limit is 16, both per peer and per namespace.
         assert_eq!(round.begin.len() as u64, 16.min(owned - moved));
         assert_eq!(round.waiting, (owned - moved).saturating_sub(16));
@@ -41,7 +46,12 @@ fn drain_obeys_move_limits_and_counts_progress() {
         let planned = moves.len();
         world.run(BeginMoves { moves, operation }.into()).unwrap();
         assert_eq!(world.state.mesh.moving().count(), planned, "all that was planned");
-        let full = reconcile::round(&world.state.mesh, world.now_ms, &MoveBackoff::default(), &Loads::default());
+        let full = reconcile::round(
+            &world.state.mesh,
+            world.now_ms,
+            &MoveBackoff::default(),
+            &Loads::default(),
+        );
         assert!(full.is_idle(), "nothing is proposed while there is no room: {full:?}");
         let moving: Vec<_> = world.state.mesh.moving().cloned().collect();
         for shard in moving {
@@ -80,12 +90,22 @@ fn shards_without_an_eligible_target_are_counted_and_not_planned() {
             world.run(observe(&peer_id(peer), from, to)).unwrap();
         }
     }
-    let round = reconcile::round(&world.state.mesh, world.now_ms, &MoveBackoff::default(), &Loads::default());
+    let round = reconcile::round(
+        &world.state.mesh,
+        world.now_ms,
+        &MoveBackoff::default(),
+        &Loads::default(),
+    );
     assert!(round.is_idle(), "{round:?}");
     assert_eq!((round.stuck, round.waiting), (30, 0));
     // One peer returns, and receives as many moves as the limits allow.
     world.run(observe(&peer_id(0), Health::Dead, Health::Alive)).unwrap();
-    let round = reconcile::round(&world.state.mesh, world.now_ms, &MoveBackoff::default(), &Loads::default());
+    let round = reconcile::round(
+        &world.state.mesh,
+        world.now_ms,
+        &MoveBackoff::default(),
+        &Loads::default(),
+    );
     let id = orders();
     let owned = world.state.mesh.shards_of(&id);
     let away = owned.filter(|shard| shard.owner.as_ref() != Some(&peer_id(0))).count();

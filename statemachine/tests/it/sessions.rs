@@ -1,7 +1,8 @@
 //! Browser sessions: ownership, ending and limits.
 
 use meshkit_statemachine::{
-    BeginSession, EndSessions, Hash, Outcome, SESSION_MAX_MS, SESSIONS_MAX, SESSIONS_PER_SUBJECT_MAX, record::SessionScope,
+    BeginSession, EndSessions, Hash, Outcome, SESSION_MAX_MS, SESSIONS_MAX, SESSIONS_PER_SUBJECT_MAX,
+    record::SessionScope,
 };
 
 use crate::world::World;
@@ -42,7 +43,10 @@ fn session_exists_until_it_is_ended_for_its_subject() {
         begin(&mut world, subject, n, 60_000).unwrap();
     }
     let session = world.state.mesh.session(id(1)).unwrap().clone();
-    assert_eq!((session.subject.as_str(), session.held), ("alice", SessionScope::Observe));
+    assert_eq!(
+        (session.subject.as_str(), session.held),
+        ("alice", SessionScope::Observe)
+    );
     assert_eq!(begin(&mut world, "bob", 1, 60_000).unwrap_err(), "invalid_argument");
     // A subject cannot end another subject's session.
     assert_eq!(end(&mut world, "bob", Some(1)), 0);

@@ -491,7 +491,12 @@ fn diff_of_two_states_lists_the_moved_shards() {
 
 /// Runs one controller round, with the selected peers acknowledging. Returns true if anything changed.
 pub fn reconcile(world: &mut World, acknowledges: impl Fn(&PeerId) -> bool) -> bool {
-    let round = reconcile::round(&world.state.mesh, world.now_ms, &MoveBackoff::default(), &Loads::default());
+    let round = reconcile::round(
+        &world.state.mesh,
+        world.now_ms,
+        &MoveBackoff::default(),
+        &Loads::default(),
+    );
     let idle = round.is_idle();
     for end in round.end {
         world.run(end.into()).unwrap();
@@ -569,7 +574,15 @@ fn a_drain_moves_everything_that_the_peer_holds() {
 #[test]
 fn missing_replicas_are_placed_once_a_peer_is_available() {
     let mut world = world(1, 20, 2, HandOff::Exclusive);
-    assert!(reconcile::round(&world.state.mesh, world.now_ms, &MoveBackoff::default(), &Loads::default()).is_idle());
+    assert!(
+        reconcile::round(
+            &world.state.mesh,
+            world.now_ms,
+            &MoveBackoff::default(),
+            &Loads::default()
+        )
+        .is_idle()
+    );
     for peer in 1..4 {
         world.run(register(peer)).unwrap();
     }
@@ -603,7 +616,13 @@ fn shards_of_a_dead_peer_go_to_their_replicas() {
         .collect();
     world.run(observe(&dead, Health::Alive, Health::Suspect)).unwrap();
     assert!(
-        reconcile::round(&world.state.mesh, world.now_ms, &MoveBackoff::default(), &Loads::default()).is_idle(),
+        reconcile::round(
+            &world.state.mesh,
+            world.now_ms,
+            &MoveBackoff::default(),
+            &Loads::default()
+        )
+        .is_idle(),
         "a suspect keeps what it has"
     );
     world.run(observe(&dead, Health::Suspect, Health::Dead)).unwrap();
@@ -633,7 +652,15 @@ fn unacknowledged_move_times_out() {
     let owner = shard(&world, 0).owner;
     let to = another(&world, 0, 3);
     world.run(move_to(0, &to)).unwrap();
-    assert!(reconcile::round(&world.state.mesh, world.now_ms, &MoveBackoff::default(), &Loads::default()).is_idle());
+    assert!(
+        reconcile::round(
+            &world.state.mesh,
+            world.now_ms,
+            &MoveBackoff::default(),
+            &Loads::default()
+        )
+        .is_idle()
+    );
     world.now_ms += 60_000;
     settle(&mut world, |_| false);
     assert_eq!(

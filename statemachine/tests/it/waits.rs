@@ -43,7 +43,13 @@ fn checks(world: &World, command: Command) -> Vec<Check> {
 /// Begins the moves that the controller would begin now.
 fn begin_moves(world: &mut World) {
     let (moves, operation) = (
-        reconcile::round(&world.state.mesh, world.now_ms, &MoveBackoff::default(), &Loads::default()).begin,
+        reconcile::round(
+            &world.state.mesh,
+            world.now_ms,
+            &MoveBackoff::default(),
+            &Loads::default(),
+        )
+        .begin,
         None,
     );
     world.run(BeginMoves { moves, operation }.into()).unwrap();

@@ -227,11 +227,7 @@ fn only_nodes_of_this_mesh_sign() {
     );
     let mut forged = ca.node(&records[1]);
     forged.signature = ca.node(&records[2]).signature;
-    broken(
-        verify(&ca, &records, vec![forged], &[]),
-        2,
-        "invalid signature",
-    );
+    broken(verify(&ca, &records, vec![forged], &[]), 2, "invalid signature");
 }
 
 #[test]

@@ -117,7 +117,9 @@ impl<'a> Call<'a> {
             } else if self.request.cluster().is_some() {
                 self.shared.attempt_timeout.max(TAKEOVER_ATTEMPT)
             } else {
-                self.shared.attempt_timeout.saturating_mul(1 << self.timeouts.min(DOUBLINGS_MAX))
+                self.shared
+                    .attempt_timeout
+                    .saturating_mul(1 << self.timeouts.min(DOUBLINGS_MAX))
             };
             let limit = self.options.attempt_timeout.unwrap_or(patience);
             let by = self.deadline.min(Instant::now() + limit);
@@ -251,9 +253,7 @@ impl<'a> Call<'a> {
                 let error = if attempts.is_empty() {
                     let hint = match self.shared.transport {
                         Transport::Auto | Transport::H2 => "raise --request-timeout, or see `mesh status`",
-                        Transport::H3 => {
-                            "`transport` is h3, so nothing else was tried: use auto or h2 for TCP"
-                        }
+                        Transport::H3 => "`transport` is h3, so nothing else was tried: use auto or h2 for TCP",
                     };
                     Error::deadline(format!("no response within {waited}"), hint)
                 } else {

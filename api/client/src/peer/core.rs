@@ -301,7 +301,11 @@ impl Core {
                     .get_mut(&shard)
                     .filter(|ack| (ack.begun, ack.step) == (begun, step))
                 {
-                    ack.sent = if done { AckState::Done } else { AckState::Again(now + RETRY) };
+                    ack.sent = if done {
+                        AckState::Done
+                    } else {
+                        AckState::Again(now + RETRY)
+                    };
                 }
             }
             Event::Leave => self.leave(now),

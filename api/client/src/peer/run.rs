@@ -193,7 +193,11 @@ impl Running {
         match heard {
             Heard::Update { update, .. } => self.on(Event::View(update)),
             Heard::Begun { mesh, epoch } => self.on(Event::Begun { mesh, epoch }),
-            Heard::Older(why) => tracing::info!(peer = self.peer.id, why, "node is behind the peer's view; trying another"),
+            Heard::Older(why) => tracing::info!(
+                peer = self.peer.id,
+                why,
+                "node is behind the peer's view; trying another"
+            ),
             Heard::Broken(error) => {
                 tracing::info!(peer = self.peer.id, %error, "shard watch interrupted");
                 self.contact.send_modify(|contact| contact.last_error = Some(error));

@@ -230,7 +230,10 @@ pub(super) fn load(path: &Path) -> Result<Option<Saved>, String> {
         Err(error) => return Err(describe(error)),
     };
     if length > BYTES_MAX {
-        return Err(format!("{}: {length} bytes are too many for a shard map", path.display()));
+        return Err(format!(
+            "{}: {length} bytes are too many for a shard map",
+            path.display()
+        ));
     }
     let bytes = fs::read(path).map_err(describe)?;
     let saved = Saved::decode(&bytes).map_err(|why| format!("{}: {why}", path.display()))?;

@@ -101,7 +101,10 @@ impl Feed {
                 }
                 let known = self.known.epoch;
                 if begun.epoch < known {
-                    let why = format!("node {} is at epoch {}, but epoch {known} is known", begun.node, begun.epoch);
+                    let why = format!(
+                        "node {} is at epoch {}, but epoch {known} is known",
+                        begun.node, begun.epoch
+                    );
                     return Err(Older(why));
                 }
                 if begun.epoch > known {
@@ -113,7 +116,10 @@ impl Feed {
             }
             Some(watch_message::Message::Snapshot(snapshot)) => {
                 if revision < self.revision {
-                    let why = format!("the snapshot is at revision {revision}, but revision {} is known", self.revision);
+                    let why = format!(
+                        "the snapshot is at revision {revision}, but revision {} is known",
+                        self.revision
+                    );
                     return Err(Older(why));
                 }
                 self.pieces.extend(snapshot.items.into_iter().filter_map(shard_of));

@@ -189,10 +189,7 @@ async fn read(path: PathBuf, namespace: &str, about: &mut MapStatus) -> Option<S
     match read {
         Ok(Ok(Some(saved))) if saved.namespace == namespace => return Some(saved),
         Ok(Ok(Some(saved))) => {
-            about.cache_refused = Some(format!(
-                "it is for namespace {:?}, not {namespace:?}",
-                saved.namespace
-            ));
+            about.cache_refused = Some(format!("it is for namespace {:?}, not {namespace:?}", saved.namespace));
         }
         Ok(Ok(None)) => {}
         Ok(Err(why)) => about.cache_refused = Some(why),

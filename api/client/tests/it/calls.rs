@@ -551,7 +551,8 @@ async fn an_operation_is_followed_by_long_polls() {
         .expect("version 3")
         .message;
     assert_eq!((second.version, second.state()), (3, State::Succeeded));
-    let asked: Vec<proto::v1::GetOperationRequest> = node.asked().iter().map(crate::fake::RecordedRequest::message).collect();
+    let asked: Vec<proto::v1::GetOperationRequest> =
+        node.asked().iter().map(crate::fake::RecordedRequest::message).collect();
     assert_eq!(
         (asked[0].wait_version, asked[0].timeout.map(|t| t.seconds)),
         (Some(1), Some(60))

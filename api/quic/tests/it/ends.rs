@@ -6,7 +6,7 @@ use http_body_util::{BodyExt as _, Full};
 use meshkit_api_quic::{Error, h3::error::Code};
 use tokio::sync::mpsc;
 
-use crate::{Responder, HEADER_BYTES_MAX, Server, channel, get, listen, serve, shared, soon};
+use crate::{HEADER_BYTES_MAX, Responder, Server, channel, get, listen, serve, shared, soon};
 
 /// HEADERS with `:status: 200` from the static table (RFC 9204, appendix A).
 const STATUS_200: &[u8] = &[0x01, 3, 0, 0, 0xd9];

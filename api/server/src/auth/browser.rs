@@ -17,7 +17,8 @@ pub(crate) fn check(proof: Proof, head: &Head) -> Result<(), Error> {
         Proof::Certificate | Proof::Loopback | Proof::Session => {}
     }
     let foreign = |field: &str, what: &str| {
-        let detail = format!("cannot accept a browser request without a token: `{field}` shows that it came from {what}");
+        let detail =
+            format!("cannot accept a browser request without a token: `{field}` shows that it came from {what}");
         Err(Error::invalid(field, detail).hint("send the request from outside of a browser, or with a token"))
     };
     for site in head.headers.get_all("sec-fetch-site") {

@@ -74,7 +74,12 @@ impl Authenticator {
     ///
     /// # Errors
     /// As [`Authenticator::principal`].
-    pub(crate) fn carried(&self, claimed: &Principal, headers: &HeaderMap, now_s: u64) -> Result<Arc<Principal>, Error> {
+    pub(crate) fn carried(
+        &self,
+        claimed: &Principal,
+        headers: &HeaderMap,
+        now_s: u64,
+    ) -> Result<Arc<Principal>, Error> {
         let rules = self.rules.load();
         let missing = || unauthenticated("the forwarding node sent no credential of the caller");
         match claimed.proof {

@@ -135,11 +135,7 @@ impl Verifier {
             })?;
             if !found.ignored.is_empty() {
                 let ignored = found.ignored.join("; ");
-                tracing::info!(
-                    file,
-                    ignored,
-                    "ignored JWKS keys that cannot verify tokens"
-                );
+                tracing::info!(file, ignored, "ignored JWKS keys that cannot verify tokens");
             }
             keys.extend(found.usable);
         }
@@ -214,7 +210,9 @@ impl Verifier {
             ));
         }
         if subject.starts_with("system:") {
-            return Err(unauthenticated("subjects that start with `system:` are reserved for nodes"));
+            return Err(unauthenticated(
+                "subjects that start with `system:` are reserved for nodes",
+            ));
         }
         let scopes = scopes(&claims.scope);
         let Grant { scope, peer, service } = Grant::of(&self.mesh, &subject, scopes).map_err(unauthenticated)?;

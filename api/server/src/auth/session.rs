@@ -17,7 +17,7 @@ use http::{HeaderMap, header};
 use proto::{codes::Code, methods::Scope};
 use statemachine::{
     Hash,
-    record::{SessionScope, Session},
+    record::{Session, SessionScope},
 };
 
 use super::{Principal, Proof, unauthenticated};

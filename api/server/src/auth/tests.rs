@@ -329,11 +329,7 @@ fn certificate_is_rejected_after_expiry_or_removal_of_its_ca() {
             .map_err(|error| error.code())
     };
     let principal = code(NOW_S).unwrap();
-    assert_eq!(
-        principal.expires_s,
-        Some(NOW_S + 1),
-        "the expiry is exclusive"
-    );
+    assert_eq!(principal.expires_s, Some(NOW_S + 1), "the expiry is exclusive");
     assert_eq!(code(NOW_S + 1).unwrap_err(), Code::CredentialExpired);
     assert!(auth.node(&node, NOW_S).is_some() && auth.node(&node, NOW_S + 1).is_none());
     withdraw.withdraw();

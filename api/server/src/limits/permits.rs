@@ -234,8 +234,7 @@ impl PermitPools {
     /// `resource_exhausted`.
     pub(crate) fn anonymous(&self) -> Result<Permit, Error> {
         let permit = Arc::clone(&self.anonymous).try_acquire_owned();
-        let permit =
-            permit.map_err(|_| full("too many concurrent requests without a credential at this node", 100))?;
+        let permit = permit.map_err(|_| full("too many concurrent requests without a credential at this node", 100))?;
         Ok(Permit {
             _share: None,
             _reserve_share: None,

@@ -10,8 +10,8 @@ use http::{HeaderMap, HeaderValue};
 use proto::{codes::Code, names, v1};
 use raft::{Committed, Consistency};
 use statemachine::{
-    ApplyOutcome, ApprovalId, Command, Event, OperationId, Outcome, PlanId, Position, Record, Recorded, Request, Revision,
-    Stamp, State,
+    ApplyOutcome, ApprovalId, Command, Event, OperationId, Outcome, PlanId, Position, Record, Recorded, Request,
+    Revision, Stamp, State,
     record::{Approvers, Kind, Topology},
 };
 use tokio::time::Instant;

@@ -109,7 +109,12 @@ impl Pipeline {
 
     /// Returns the caller of a forwarded request. Until every member forwards credentials, the member's claim is
     /// trusted.
-    async fn forwarded_caller(&self, claimed: &Arc<Principal>, head: &Head, now_s: u64) -> Result<Arc<Principal>, Error> {
+    async fn forwarded_caller(
+        &self,
+        claimed: &Arc<Principal>,
+        head: &Head,
+        now_s: u64,
+    ) -> Result<Arc<Principal>, Error> {
         if !self.core.checks_credentials() {
             return Ok(Arc::clone(claimed));
         }

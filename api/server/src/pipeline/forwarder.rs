@@ -286,7 +286,10 @@ impl Forwarder {
     /// Drops the cached connection after a failed request, unless it was opened after the request was sent.
     fn forget(&self, to: &Destination, sent: Instant) {
         let mut current = self.current.lock();
-        if current.as_ref().is_some_and(|cached| cached.to == *to && cached.made <= sent) {
+        if current
+            .as_ref()
+            .is_some_and(|cached| cached.to == *to && cached.made <= sent)
+        {
             *current = None;
         }
     }

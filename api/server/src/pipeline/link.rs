@@ -55,7 +55,9 @@ impl Pipeline {
             let response = self.core.replication.exchange(sender, request, deadline).await;
             response.map_err(|why| Error::new(Code::Unauthenticated, why))
         };
-        let envelope = timeout_at(deadline, exchange).await.map_err(|_| deadlines::deadline_error())??;
+        let envelope = timeout_at(deadline, exchange)
+            .await
+            .map_err(|_| deadlines::deadline_error())??;
         Ok(response(&envelope))
     }
 

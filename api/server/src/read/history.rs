@@ -90,7 +90,8 @@ impl History {
 }
 
 pub(crate) fn deadline_error() -> Error {
-    Error::new(Code::DeadlineExceeded, "history was not read in time").hint("request less data, or use a longer timeout")
+    Error::new(Code::DeadlineExceeded, "history was not read in time")
+        .hint("request less data, or use a longer timeout")
 }
 
 /// Returns the mesh at an older revision of the view's history, by reverting later units, newest first. Only records

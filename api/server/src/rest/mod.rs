@@ -1,19 +1,19 @@
 //! REST transcoding. A request's JSON, path and query become the RPC's message, and the response becomes JSON. This
 //! module has no RPC-specific logic.
 
-mod response;
 mod download;
 mod events;
 pub mod openapi;
 mod request;
+mod response;
 pub(crate) mod router;
 mod wire_json;
 
 pub(crate) use self::{
-    response::{ResponseOptions, answer},
     download::download,
     events::{EVENT_STREAM, RETRY, check_accepts_events, error as error_event, event, retry_stream},
     request::{
         check_content_type, grpc_request, id_in, is_dry_run, is_repeatable, kind_of, other_verb, request_message,
     },
+    response::{ResponseOptions, answer},
 };

@@ -158,7 +158,9 @@ impl Kind {
                 });
                 Self::Word(words.collect())
             }
-            Of::Message(of) => by_name.get(of.full_name()).map_or(Self::Unsupported, |at| Self::Message(*at)),
+            Of::Message(of) => by_name
+                .get(of.full_name())
+                .map_or(Self::Unsupported, |at| Self::Message(*at)),
             Of::Double
             | Of::Float
             | Of::Sint32

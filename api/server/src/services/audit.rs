@@ -254,7 +254,10 @@ fn timestamp_ms(field: &str, time: Option<&prost_types::Timestamp>) -> Result<Op
         (Ok(seconds), Some(nanos)) => Ok(Some(
             seconds.saturating_mul(1000).saturating_add(nanos.div_ceil(1_000_000)),
         )),
-        _ => Err(Error::invalid(field, "expected a time from 1970 on, such as 2026-01-31T12:00:00Z")),
+        _ => Err(Error::invalid(
+            field,
+            "expected a time from 1970 on, such as 2026-01-31T12:00:00Z",
+        )),
     }
 }
 

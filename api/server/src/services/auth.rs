@@ -70,7 +70,8 @@ impl AuthService for Api {
     }
 
     async fn begin_session(&self, request: Request<v1::BeginSessionRequest>) -> Result<Response<v1::Session>, Status> {
-        self.serve_rpc(request, |received| self.handle_begin_session(received)).await
+        self.serve_rpc(request, |received| self.handle_begin_session(received))
+            .await
     }
 
     async fn get_session(&self, request: Request<v1::GetSessionRequest>) -> Result<Response<v1::Session>, Status> {

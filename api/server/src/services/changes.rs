@@ -169,7 +169,11 @@ impl Api {
         if let ApplyOutcome::Refused(Rejection::NotActive { .. }) = committed.outcome {
             return self.decide_in_cluster(&received.call, change).await;
         }
-        if let Some(pending) = self.core.pending_approval_error(&received.call, &committed.outcome).await {
+        if let Some(pending) = self
+            .core
+            .pending_approval_error(&received.call, &committed.outcome)
+            .await
+        {
             return Err(pending);
         }
         change_mode(&committed.outcome)
@@ -257,7 +261,11 @@ impl Api {
 
     /// Audits a node-local action on a best-effort basis. It must not block for long, because operators use these
     /// actions during outages.
-    pub(super) async fn audit_best_effort<T>(&self, received: &ServiceRequest<T>, change: &Change) -> Result<(), Error> {
+    pub(super) async fn audit_best_effort<T>(
+        &self,
+        received: &ServiceRequest<T>,
+        change: &Change,
+    ) -> Result<(), Error> {
         let handle = &self.core.handle;
         let has_trail = self.core.is_standby() || handle.view().state().mesh.feature_level() >= LEVEL;
         if !has_trail || !handle.status().quorum.ok {

@@ -22,7 +22,8 @@ impl ClusterDescriptorService for Api {
         &self,
         request: Request<v1::ListClustersRequest>,
     ) -> Result<Response<v1::ListClustersResponse>, Status> {
-        self.serve_rpc(request, |received| self.list_clusters_page(received)).await
+        self.serve_rpc(request, |received| self.list_clusters_page(received))
+            .await
     }
 
     async fn get_cluster(&self, request: Request<v1::GetClusterRequest>) -> Result<Response<v1::Cluster>, Status> {

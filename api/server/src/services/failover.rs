@@ -3,8 +3,8 @@
 use proto::v1;
 use raft::View;
 use statemachine::{
-    ApplyOutcome, BeginFailover, ClusterId, Command, DemoteCluster, Event, FailoverCause, Outcome, PromoteCluster, Record,
-    Rejection, record::Failover,
+    ApplyOutcome, BeginFailover, ClusterId, Command, DemoteCluster, Event, FailoverCause, Outcome, PromoteCluster,
+    Record, Rejection, record::Failover,
 };
 use tonic::Response;
 

@@ -67,7 +67,11 @@ impl Api {
         let change = member_change(&received, NodeAction::Promote, node, &message.reason, &message.ticket)?;
         let status = self.leader_status()?;
         let mode = self
-            .decide(&received, &change, self.check_promotable(node, &status, call.deadline).await)
+            .decide(
+                &received,
+                &change,
+                self.check_promotable(node, &status, call.deadline).await,
+            )
             .await?;
         let votes = |member: &Member| member.node == node && member.voter;
         if mode.applies_change() && !status.members.iter().any(votes) {
@@ -98,7 +102,8 @@ impl Api {
     ) -> Result<Response<v1::ListMembersResponse>, Error> {
         let (call, message) = (&received.call, &received.message);
         let (node, force) = (node_id(message.id)?, message.force);
-        let change = member_change(&received, NodeAction::Remove, node, &message.reason, &message.ticket)?.with("force", force);
+        let change =
+            member_change(&received, NodeAction::Remove, node, &message.reason, &message.ticket)?.with("force", force);
         let handle = &self.core.handle;
         let rules = handle.check_change(MemberChange::Remove { node, force }, call.deadline);
         let rules = rules.await.map_err(Error::from);

@@ -76,11 +76,10 @@ impl Api {
         let inspect = self.inspect()?;
         let place = tokio::time::timeout_at(deadline, Arc::clone(&self.reports).acquire_owned()).await;
         let Ok(Ok(place)) = place else {
-            return Err(Error::new(
-                Code::ResourceExhausted,
-                "this node is busy with other reports",
-            )
-            .hint("try again in a moment"));
+            return Err(
+                Error::new(Code::ResourceExhausted, "this node is busy with other reports")
+                    .hint("try again in a moment"),
+            );
         };
         let mut sections = vec![
             Section::head("raft.json", format!("{:#}\n", self.raft()), RAFT_BYTES_MAX),

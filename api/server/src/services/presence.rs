@@ -8,7 +8,9 @@ use std::collections::BTreeMap;
 use proto::v1::{self, presence_service_server::PresenceService};
 use statemachine::{
     ClusterId, MeshState, PeerId, Revision,
-    presence::{Condition, HeartbeatState, ReplicatedHealth, MassSilence, Report, TELEMETRY_MAX, TELEMETRY_NAME_BYTES_MAX},
+    presence::{
+        Condition, HeartbeatState, MassSilence, ReplicatedHealth, Report, TELEMETRY_MAX, TELEMETRY_NAME_BYTES_MAX,
+    },
     record::{Health, Peer, Topology},
 };
 use tonic::{Request, Response, Status};
@@ -31,21 +33,24 @@ impl PresenceService for Api {
         &self,
         request: Request<v1::HeartbeatRequest>,
     ) -> Result<Response<v1::HeartbeatResponse>, Status> {
-        self.serve_rpc(request, |received| self.handle_heartbeat(received)).await
+        self.serve_rpc(request, |received| self.handle_heartbeat(received))
+            .await
     }
 
     async fn list_presence(
         &self,
         request: Request<v1::ListPresenceRequest>,
     ) -> Result<Response<v1::ListPresenceResponse>, Status> {
-        self.serve_rpc(request, |received| self.list_presence_page(received)).await
+        self.serve_rpc(request, |received| self.list_presence_page(received))
+            .await
     }
 
     async fn list_shard_loads(
         &self,
         request: Request<v1::ListShardLoadsRequest>,
     ) -> Result<Response<v1::ListShardLoadsResponse>, Status> {
-        self.serve_rpc(request, |received| self.shard_loads_page(received)).await
+        self.serve_rpc(request, |received| self.shard_loads_page(received))
+            .await
     }
 }
 
@@ -70,9 +75,15 @@ impl Api {
         })?;
         let hottest_not_owned = hottest::remove_not_owned(&mut report.hottest, mesh, &id);
         let handing_over = report.condition == Condition::HandingOver;
-        let beat = self.core.presence.beat(&id, ReplicatedHealth::of(peer), received_ms, report);
+        let beat = self
+            .core
+            .presence
+            .beat(&id, ReplicatedHealth::of(peer), received_ms, report);
         let Some(HeartbeatLease { lease_ms, next_ms }) = beat else {
-            return Err(raft::Error::unavailable("this node has just become the leader and does not accept heartbeats yet").into());
+            return Err(raft::Error::unavailable(
+                "this node has just become the leader and does not accept heartbeats yet",
+            )
+            .into());
         };
         let lease = if lease_ms > 0 { "renewed" } else { "none" };
         let labels = HeartbeatLabels { lease };

@@ -50,7 +50,8 @@ impl ReplicationService for Api {
         &self,
         request: Request<v1::ListClusterTrailRequest>,
     ) -> Result<Response<v1::ListClusterTrailResponse>, Status> {
-        self.serve_rpc(request, |received| self.cluster_trail_page(received)).await
+        self.serve_rpc(request, |received| self.cluster_trail_page(received))
+            .await
     }
 
     async fn get_hand_over(&self, request: Request<v1::GetHandOverRequest>) -> Result<Response<v1::HandOver>, Status> {

@@ -85,7 +85,8 @@ impl ShardService for Api {
         &self,
         request: Request<v1::ListShardsRequest>,
     ) -> Result<Response<v1::ListShardsResponse>, Status> {
-        self.serve_rpc(request, |received| self.list_shards_page(received)).await
+        self.serve_rpc(request, |received| self.list_shards_page(received))
+            .await
     }
 
     async fn get_shard(&self, request: Request<v1::GetShardRequest>) -> Result<Response<v1::Shard>, Status> {
@@ -131,7 +132,8 @@ impl ShardService for Api {
         &self,
         request: Request<v1::ListShardHistoryRequest>,
     ) -> Result<Response<v1::ListShardHistoryResponse>, Status> {
-        self.serve_rpc(request, |received| self.shard_history_page(received)).await
+        self.serve_rpc(request, |received| self.shard_history_page(received))
+            .await
     }
 
     async fn diff_shards(
@@ -145,7 +147,8 @@ impl ShardService for Api {
         &self,
         request: Request<v1::SimulateShardsRequest>,
     ) -> Result<Response<v1::SimulateShardsResponse>, Status> {
-        self.serve_rpc(request, |received| self.handle_simulation(received)).await
+        self.serve_rpc(request, |received| self.handle_simulation(received))
+            .await
     }
 
     async fn move_shard(&self, request: Request<v1::MoveShardRequest>) -> Result<Response<v1::Shard>, Status> {
@@ -240,7 +243,8 @@ fn acknowledgement(call: &Call, message: &v1::AcknowledgeMoveRequest) -> Result<
         v1::shard::r#move::Step::Unspecified => return Err(Error::invalid("step", "name the step that is done")),
     };
     let token = message.token.as_ref();
-    let token = token.ok_or_else(|| Error::invalid("token", "send the token that the shard had when the move began"))?;
+    let token =
+        token.ok_or_else(|| Error::invalid("token", "send the token that the shard had when the move began"))?;
     Ok(EndMoveStep {
         id: shard_id(&message.namespace, message.shard)?,
         begun: Revision(message.begun),

@@ -252,11 +252,7 @@ impl Metrics {
             "Caught panics; each failed one request, whose id is in the log",
             metrics.panics.0.clone(),
         );
-        registry.register(
-            "backups",
-            "Finished backups, by outcome",
-            metrics.backups.clone(),
-        );
+        registry.register("backups", "Finished backups, by outcome", metrics.backups.clone());
         registry.register(
             "backup_bytes",
             "Backup bytes sent to clients",

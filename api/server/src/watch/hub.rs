@@ -277,7 +277,9 @@ impl Hub {
             match core.history.read("watch-hub", Instant::now() + READ_WITHIN, read).await {
                 Ok(units) if units.is_empty() => return false,
                 Ok(units) => {
-                    let follows = units.into_iter().all(|(recorded, _)| self.process_revision(core, recorded));
+                    let follows = units
+                        .into_iter()
+                        .all(|(recorded, _)| self.process_revision(core, recorded));
                     self.wake();
                     if !follows {
                         return false;

@@ -8,7 +8,7 @@ use super::{
     confinement::Confinement,
     endpoints,
     frames::{self, Event},
-    request::{self, watch_options, decode},
+    request::{self, decode, watch_options},
 };
 use crate::{
     Error,

@@ -150,7 +150,13 @@ impl Watcher {
             self.hub.contact.verdict(self.began)?;
         }
         self.core.check_not_revoked(&self.caller.call.principal)?;
-        if self.caller.call.standing.as_ref().is_some_and(IdentityStatus::is_withdrawn) {
+        if self
+            .caller
+            .call
+            .standing
+            .as_ref()
+            .is_some_and(IdentityStatus::is_withdrawn)
+        {
             return Err(self.untrusted_error());
         }
         let expires = self.caller.call.principal.expires_s;
@@ -161,7 +167,9 @@ impl Watcher {
             );
         }
         if now >= self.caller.ends {
-            return Err(Error::new(Code::DeadlineExceeded, "the stream's deadline has passed").hint("resume with the token"));
+            return Err(
+                Error::new(Code::DeadlineExceeded, "the stream's deadline has passed").hint("resume with the token")
+            );
         }
         let patience = Duration::from_millis(self.core.config.deadlines.watch_stall_ms);
         match self.last_sent {

@@ -28,7 +28,8 @@ impl EncodedResponse {
     /// # Errors
     /// The message is too long for a frame.
     pub(crate) fn new(parts: &[&[u8]]) -> Result<Arc<Self>, Error> {
-        let framed = framing::frame(parts).ok_or_else(|| Error::internal("the response is too large for a gRPC frame"))?;
+        let framed =
+            framing::frame(parts).ok_or_else(|| Error::internal("the response is too large for a gRPC frame"))?;
         Ok(Arc::new(Self {
             framed,
             text: OnceLock::new(),

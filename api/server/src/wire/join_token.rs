@@ -121,7 +121,10 @@ mod tests {
         let text = token().encode().unwrap();
         assert_eq!(JoinToken::decode(&format!(" {text}\n")).unwrap(), token());
         assert_eq!(token().secret_bytes(), Ok(vec![7; 32]));
-        assert!(!format!("{:?}", token()).contains("0707"), "Debug output must omit the secret");
+        assert!(
+            !format!("{:?}", token()).contains("0707"),
+            "Debug output must omit the secret"
+        );
     }
 
     #[test]

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::{
     shards::{hold, populated},
     watches::Events,
-    world::{ADMIN, TestResponse, OBSERVE, READ, World},
+    world::{ADMIN, OBSERVE, READ, TestResponse, World},
 };
 
 const OWN_SHARDS: &str = "/meshkit/shards:watch?peer=p2&snapshot=true";

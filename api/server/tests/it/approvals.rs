@@ -5,7 +5,7 @@ use raft::env::Clock as _;
 use raft::testing::SystemClock;
 use serde_json::{Value, json};
 
-use crate::world::{ADMIN, TestResponse, OBSERVE, OPERATE, READ, World};
+use crate::world::{ADMIN, OBSERVE, OPERATE, READ, TestResponse, World};
 
 /// Starts a world in which drains need approval.
 async fn world_with_drain_rule(rule: &str) -> World {

@@ -200,9 +200,15 @@ async fn truncated_backup_ends_with_an_error() {
     let (stopped, _held_too) = unread(&world, &[]).await;
     let ended = |body: hyper::body::Incoming| tokio::time::timeout(SOON, body.collect());
     tokio::time::sleep(Duration::from_millis(400)).await;
-    assert!(ended(limited.into_body()).await.unwrap().is_err(), "a truncated download must end with an error");
+    assert!(
+        ended(limited.into_body()).await.unwrap().is_err(),
+        "a truncated download must end with an error"
+    );
     world.node(1).stop.cancel();
-    assert!(ended(stopped.into_body()).await.unwrap().is_err(), "a truncated download must end with an error");
+    assert!(
+        ended(stopped.into_body()).await.unwrap().is_err(),
+        "a truncated download must end with an error"
+    );
 }
 
 #[tokio::test]

@@ -3,7 +3,7 @@
 use futures::future::join_all;
 use serde_json::json;
 
-use crate::world::{TestResponse, OPERATE, READ, World};
+use crate::world::{OPERATE, READ, TestResponse, World};
 
 const PEER: &str = "/meshkit/peers/p1";
 

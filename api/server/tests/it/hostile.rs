@@ -11,7 +11,7 @@ use raft::env::Clock;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::world::{ADMIN, TestResponse, OPERATE, READ, World};
+use crate::world::{ADMIN, OPERATE, READ, TestResponse, World};
 
 async fn send(world: &World, verb: &str, path: &str, kind: &str, body: impl Into<Bytes>) -> TestResponse {
     let request = Request::builder()

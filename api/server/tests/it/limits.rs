@@ -14,7 +14,7 @@ use tokio::{
     time::Instant,
 };
 
-use crate::world::{TestResponse, OBSERVE, OPERATE, READ, World};
+use crate::world::{OBSERVE, OPERATE, READ, TestResponse, World};
 
 const CI: Option<&str> = Some("spiffe://m1/client/ci");
 const SOON: Duration = Duration::from_secs(20);
@@ -63,7 +63,10 @@ async fn stalled_h2_client_is_disconnected_and_its_permits_are_released() {
     let world = World::new(1, config).await;
     let mut good = h1(&world, None).await;
     let get = || world.request(READ, "GET", "/meshkit/peers", None, &[]);
-    assert_eq!(TestResponse::read(good.send_request(get()).await.unwrap()).await.status, 200);
+    assert_eq!(
+        TestResponse::read(good.send_request(get()).await.unwrap()).await.status,
+        200
+    );
     // The client's window accepts a few bytes of each response, and never opens further.
     let stream = TokioIo::new(world.connect(1, None).await);
     let (mut bad, connection) = http2::Builder::new(TokioExecutor::new())
@@ -86,7 +89,10 @@ async fn stalled_h2_client_is_disconnected_and_its_permits_are_released() {
         world.call(READ, "GET", "/meshkit/peers", None).await.status == 200
     })
     .await;
-    assert_eq!(TestResponse::read(good.send_request(get()).await.unwrap()).await.status, 200);
+    assert_eq!(
+        TestResponse::read(good.send_request(get()).await.unwrap()).await.status,
+        200
+    );
     drop(unread);
     let text = metrics(&world).await;
     assert!(text.contains("meshkit_api_requests_in_flight 1\n"), "{text}");
@@ -133,7 +139,12 @@ async fn unauthenticated_connections_are_limited_in_number_and_time() {
     let world = World::new(1, config).await;
     let mut known = h1(&world, None).await;
     let get = || world.request(READ, "GET", "/meshkit/peers", None, &[]);
-    assert_eq!(TestResponse::read(known.send_request(get()).await.unwrap()).await.status, 200);
+    assert_eq!(
+        TestResponse::read(known.send_request(get()).await.unwrap())
+            .await
+            .status,
+        200
+    );
     // The quota applies to unauthenticated connections, and a health check does not authenticate one.
     let mut one = h1(&world, None).await;
     assert_eq!(
@@ -154,15 +165,26 @@ async fn unauthenticated_connections_are_limited_in_number_and_time() {
     let closed = tokio::time::timeout(SOON, three.read_to_end(&mut rest)).await.unwrap();
     assert!(closed.is_err() || rest.is_empty());
     // One connection authenticates, which makes room for another.
-    assert_eq!(TestResponse::read(one.send_request(get()).await.unwrap()).await.status, 200);
+    assert_eq!(
+        TestResponse::read(one.send_request(get()).await.unwrap()).await.status,
+        200
+    );
     assert_eq!(world.h1(1, None, anonymous("GET", "/livez")).await.status, 200);
     // The unauthenticated connection times out soon, and the authenticated one stays open.
     tokio::time::timeout(SOON, two.read_to_end(&mut rest))
         .await
         .unwrap()
         .unwrap();
-    assert_eq!(TestResponse::read(known.send_request(get()).await.unwrap()).await.status, 200);
-    assert_eq!(TestResponse::read(one.send_request(get()).await.unwrap()).await.status, 200);
+    assert_eq!(
+        TestResponse::read(known.send_request(get()).await.unwrap())
+            .await
+            .status,
+        200
+    );
+    assert_eq!(
+        TestResponse::read(one.send_request(get()).await.unwrap()).await.status,
+        200
+    );
     let text = metrics(&world).await;
     assert!(
         text.contains(r#"meshkit_api_connections_cut_total{reason="address"} 1"#),
@@ -287,7 +309,9 @@ async fn panic_fails_only_its_own_request() {
     assert!(!problem.to_string().contains("told to"), "{problem}");
     let get = world.request(READ, "GET", "/meshkit/peers", None, &[]);
     assert_eq!(
-        TestResponse::read(connection.send_request(get).await.unwrap()).await.status,
+        TestResponse::read(connection.send_request(get).await.unwrap())
+            .await
+            .status,
         200
     );
     *world.node(1).facts.broken.lock() = false;

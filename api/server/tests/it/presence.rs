@@ -6,7 +6,7 @@ use statemachine::{ObservePeers, PeerId, record::Health};
 
 use crate::{
     shards::{get, hold, populated, propose},
-    world::{TestResponse, READ, World},
+    world::{READ, TestResponse, World},
 };
 
 /// Returns four live peers. `p2` owns shards 1, 5 and 9 of `orders`.

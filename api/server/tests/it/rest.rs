@@ -194,7 +194,11 @@ async fn dry_run_predicts_the_following_commit() {
         .await;
     let mut would = preview.expect(200);
     assert_eq!(preview.header("mesh-dry-run"), "true");
-    assert_eq!(preview.header("mesh-preview-bin"), "", "REST has the preview in the body");
+    assert_eq!(
+        preview.header("mesh-preview-bin"),
+        "",
+        "REST has the preview in the body"
+    );
     let seen = would.as_object_mut().unwrap().remove("preview").unwrap();
     assert_eq!(
         (&seen["accepted"], seen["truncated"].as_bool()),

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::{
     watches::Events,
-    world::{ADMIN, TestResponse, OBSERVE, OPERATE, READ, World},
+    world::{ADMIN, OBSERVE, OPERATE, READ, TestResponse, World},
 };
 
 /// A browser that has signed in.
@@ -327,7 +327,11 @@ async fn sessions_cannot_be_fixated_or_mixed() {
         assert_ne!(given, planted);
     }
     let known = reader.get(&world, 1, "/meshkit/session").await.expect(200);
-    assert_eq!(known["scopes"], json!(["mesh.read"]), "the planted session must be unchanged");
+    assert_eq!(
+        known["scopes"],
+        json!(["mesh.read"]),
+        "the planted session must be unchanged"
+    );
     // One session's CSRF token does not work with another session's cookie.
     let request = admin.request(
         "POST",

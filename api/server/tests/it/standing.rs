@@ -7,11 +7,11 @@ use http::Request;
 use http_body_util::Full;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use raft::{
-    env::{Clock, PeerIdentity, IdentityStatus},
+    env::{Clock, IdentityStatus, PeerIdentity},
     testing::SystemClock,
 };
 
-use crate::world::{ADMIN, TestResponse, OPERATE, World};
+use crate::world::{ADMIN, OPERATE, TestResponse, World};
 
 const CI: &str = "spiffe://m1/client/ci";
 

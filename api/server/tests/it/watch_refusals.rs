@@ -122,7 +122,10 @@ async fn resumed_watch_of_a_deleted_namespace_receives_the_removals() {
     let resume = [("last-event-id", token.as_str())];
     let mut events = open(&resume).await;
     assert_eq!(events.next_non_progress().await.name, "begun");
-    assert_eq!(events.next_non_progress().await.data["unit"]["changes"][5]["type"], "REMOVED");
+    assert_eq!(
+        events.next_non_progress().await.data["unit"]["changes"][5]["type"],
+        "REMOVED"
+    );
 }
 
 #[tokio::test]

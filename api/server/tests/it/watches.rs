@@ -616,7 +616,10 @@ async fn slow_watcher_gets_watch_too_slow_and_can_resume() {
         ("error", &json!("watch_too_slow"))
     );
     assert!(end.data["measured"].is_string() && end.data["limit"].is_string());
-    assert!(seen.len() < all.len(), "the transport buffered all messages, so the watch never fell behind");
+    assert!(
+        seen.len() < all.len(),
+        "the transport buffered all messages, so the watch never fell behind"
+    );
     assert_eq!(slow.next().await, None);
     let again = format!("/meshkit/peers:watch?token={}", end.data["token"].as_str().unwrap());
     let mut events = Events::of(&world, 1, &again).await;
@@ -793,7 +796,10 @@ async fn compacted_revisions_fail_the_watch_and_are_never_skipped() {
         }
     };
     assert_eq!(seen, all[..seen.len()]);
-    assert!(seen.len() < all.len(), "the transport buffered all messages, so the watch never fell behind");
+    assert!(
+        seen.len() < all.len(),
+        "the transport buffered all messages, so the watch never fell behind"
+    );
     assert_eq!(
         (&end.data["code"], &end.data["revision"]),
         (&json!("compacted"), &json!(floor))
@@ -814,7 +820,10 @@ async fn future_and_diverged_tokens_get_distinct_errors() {
     let began = std::time::Instant::now();
     let ahead = with_token(&world, leader, &token_at(7, head + 3)).await;
     assert_eq!(ahead.response.status(), 503);
-    assert!(began.elapsed() >= Duration::from_secs(1), "the node must wait for the token's revision");
+    assert!(
+        began.elapsed() >= Duration::from_secs(1),
+        "the node must wait for the token's revision"
+    );
     assert_eq!(ahead.response.headers()["mesh-code"], "future");
     // A token is accepted if the node reaches its revision while waiting.
     let token = token_at(7, head + 2);
@@ -919,6 +928,9 @@ async fn kinds_and_ids_match_in_any_case() {
     for path in ["watch?kinds=Peer&id=P1", "peers:watch?id=P1%20"] {
         let mut events = Events::of(&world, 1, &format!("/meshkit/{path}&snapshot=true")).await;
         assert_eq!(events.next_non_progress().await.name, "begun");
-        assert_eq!(events.next_non_progress().await.data["snapshot"]["items"][0]["peer"]["id"], "p1");
+        assert_eq!(
+            events.next_non_progress().await.data["snapshot"]["items"][0]["peer"]["id"],
+            "p1"
+        );
     }
 }

@@ -25,7 +25,7 @@ use serde_json::{Value, json};
 use statemachine::{
     ClusterId, InitMesh, MeshState, NodeId, Origin, PeerId, Refusal, TimelineId,
     load::Loads,
-    presence::{HeartbeatState, ReplicatedHealth, MassSilence, Report, Table, Terms},
+    presence::{HeartbeatState, MassSilence, ReplicatedHealth, Report, Table, Terms},
     record::Overrides,
 };
 use tokio::time::Instant;

@@ -29,7 +29,11 @@ pub async fn run(app: &mut App<'_>, mut args: Args) -> Result<(), Failure> {
     if asks && app.streams.can_ask {
         let request = GetApprovalRequest { id: args.id.clone() };
         let seen = client.get_approval(request).await?.message;
-        let text = format!("{}\n{}", describe_request(&seen), effects(&seen, app.streams.err_colour));
+        let text = format!(
+            "{}\n{}",
+            describe_request(&seen),
+            effects(&seen, app.streams.err_colour)
+        );
         app.streams.note(text.trim_end());
         if args.mutation.if_match.is_empty() {
             args.mutation.if_match = seen.etag;

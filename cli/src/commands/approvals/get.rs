@@ -46,7 +46,10 @@ pub(super) fn effects(approval: &Approval, colour: bool) -> String {
         text.push_str(&diff::render(&approvals::differences(effect), colour));
     }
     if let Some(loss) = &approval.history_loss {
-        text.push_str(&format!("it would permanently delete {}\n", history_loss::described(loss)));
+        text.push_str(&format!(
+            "it would permanently delete {}\n",
+            history_loss::described(loss)
+        ));
     }
     text
 }

@@ -44,10 +44,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     } else {
         // Checkpoints are meant to be shared, so an existing file keeps its owner, mode and links.
         std::fs::write(path, text).map_err(|error| {
-            Failure::usage(
-                format!("cannot write {}: {error}", path.display()),
-                "name another file",
-            )
+            Failure::usage(format!("cannot write {}: {error}", path.display()), "name another file")
         })?;
     }
     app.line(&format!(

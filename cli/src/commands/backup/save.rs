@@ -45,7 +45,11 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let mut stream = begun.map_err(|error| without_quorum(error, freshness))?;
     let mut receiver = Receiver::new();
     let mut bytes = 0;
-    while let Some(chunk) = stream.next().await.map_err(|error| download_interrupted(error, &file))? {
+    while let Some(chunk) = stream
+        .next()
+        .await
+        .map_err(|error| download_interrupted(error, &file))?
+    {
         receiver.take(&chunk.data)?;
         file.write(app, &chunk.data)?;
         bytes += chunk.data.len() as u64;

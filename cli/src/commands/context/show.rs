@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 use crate::{
     app::App,
     failure::Failure,
-    output::{Format, DisplayOptions, clean, json, table},
+    output::{DisplayOptions, Format, clean, json, table},
 };
 
 /// Arguments of `mesh context show`.

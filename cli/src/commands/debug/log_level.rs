@@ -98,7 +98,11 @@ fn show_all(app: &mut App<'_>, answers: Vec<NodeResult<LogLevel>>) -> Result<(),
     };
     Err(Failure::found(
         error.code(),
-        format!("cannot set the log level on node {}{also}: {}", node.id, clean(error.detail())),
+        format!(
+            "cannot set the log level on node {}{also}: {}",
+            node.id,
+            clean(error.detail())
+        ),
         "the nodes shown were changed; retry each of the others with --node",
     ))
 }

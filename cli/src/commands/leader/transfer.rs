@@ -26,10 +26,9 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let status = &answer.message;
     match (&status.leader, app.format(), args.change.dry_run) {
         (_, Format::Table, true) => {
-            let to = args.to.map_or_else(
-                || "the most up-to-date voter".to_owned(),
-                |to| format!("node/{to}"),
-            );
+            let to = args
+                .to
+                .map_or_else(|| "the most up-to-date voter".to_owned(), |to| format!("node/{to}"));
             Ok(app.line(&format!("{to} would lead (dry run, nothing was changed)"))?)
         }
         (Some(leader), Format::Table, false) => {

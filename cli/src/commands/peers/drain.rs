@@ -7,7 +7,7 @@ use proto::v1::{DrainPeerRequest, peer::Status};
 
 use super::{
     drain_many,
-    selection::{Selection, PeerSelector},
+    selection::{PeerSelector, Selection},
 };
 use crate::{
     app::App,
@@ -65,7 +65,9 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
             "omit it, or select several peers with -l",
         )),
         Selection::One(id) => drain_one(app, &client, &id, options, &args.wait, &args.mutation).await,
-        Selection::Several(selector) => drain_many::run(app, &client, &selector, options, &args.wait, &args.mutation).await,
+        Selection::Several(selector) => {
+            drain_many::run(app, &client, &selector, options, &args.wait, &args.mutation).await
+        }
     }
 }
 

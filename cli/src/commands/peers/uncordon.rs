@@ -2,7 +2,7 @@
 
 use proto::v1::UncordonPeerRequest;
 
-use super::selection::{self, Selection, PeerSelector};
+use super::selection::{self, PeerSelector, Selection};
 use crate::{
     app::App,
     failure::Failure,
@@ -24,7 +24,9 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     args.mutation.apply(&mut request);
     let call = |id| client.uncordon_peer(UncordonPeerRequest { id, ..request.clone() });
     match args.selector.selection() {
-        Selection::Several(selector) => selection::each(app, &client, &selector, &args.mutation, "uncordoned", call).await,
+        Selection::Several(selector) => {
+            selection::each(app, &client, &selector, &args.mutation, "uncordoned", call).await
+        }
         Selection::One(id) => {
             mutation::peer(app, &client, &id, &args.mutation, Effect::Changed("uncordoned"), || {
                 call(id.clone())

@@ -3,7 +3,7 @@
 use api_client::Client;
 use proto::v1::{ListNamespacesRequest, ListShardsRequest, Peer, UndrainPeerRequest, namespace::Phase, peer::Status};
 
-use super::selection::{self, Selection, PeerSelector};
+use super::selection::{self, PeerSelector, Selection};
 use crate::{
     app::App,
     failure::Failure,

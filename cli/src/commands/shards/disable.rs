@@ -2,7 +2,7 @@
 
 use proto::v1::{DisableShardRequest, GetNamespaceRequest, shard::Status};
 
-use super::selection::{self, Transition, Args, Selection};
+use super::selection::{self, Args, Selection, Transition};
 use crate::{
     app::App,
     failure::Failure,
@@ -20,7 +20,14 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         from: None,
         to: Status::Disabled,
     };
-    selection::ask!(app, selection, args.mutation, transition, DisableShardRequest, disable_shard)
+    selection::ask!(
+        app,
+        selection,
+        args.mutation,
+        transition,
+        DisableShardRequest,
+        disable_shard
+    )
 }
 
 /// Returns the prompt. It includes the number of shards only if it will be shown at a terminal.

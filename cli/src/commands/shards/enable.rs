@@ -2,7 +2,7 @@
 
 use proto::v1::{EnableShardRequest, shard::Status};
 
-use super::selection::{self, Transition, Args};
+use super::selection::{self, Args, Transition};
 use crate::{app::App, failure::Failure};
 
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {

@@ -170,6 +170,8 @@ fn timed_out(id: &Id, limit: Duration, waits_for: &str) -> Failure {
     Failure::found(
         "deadline_exceeded",
         format!("shard {id} is still moving after {waited}: {waits_for}"),
-        format!("the move continues; `mesh shards get {id}` shows its progress, `mesh shards cancel-move {id}` cancels it"),
+        format!(
+            "the move continues; `mesh shards get {id}` shows its progress, `mesh shards cancel-move {id}` cancels it"
+        ),
     )
 }

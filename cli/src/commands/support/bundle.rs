@@ -165,19 +165,31 @@ async fn collect_mesh(client: &Client, bundle: &mut Bundle) -> Vec<Node> {
         limit: ITEMS_MAX,
         ..Default::default()
     };
-    keep(bundle, "clusters.json", read_local::<ListClusters>(client, clusters).await);
+    keep(
+        bundle,
+        "clusters.json",
+        read_local::<ListClusters>(client, clusters).await,
+    );
     let running = ListOperationsRequest {
         limit: ITEMS_MAX,
         state: State::Running.into(),
         ..Default::default()
     };
-    keep(bundle, "operations.json", read_local::<ListOperations>(client, running).await);
+    keep(
+        bundle,
+        "operations.json",
+        read_local::<ListOperations>(client, running).await,
+    );
     let newest = ListAuditRecordsRequest {
         limit: AUDIT_RECORDS,
         descending: true,
         ..Default::default()
     };
-    keep(bundle, "audit.json", read_local::<ListAuditRecords>(client, newest).await);
+    keep(
+        bundle,
+        "audit.json",
+        read_local::<ListAuditRecords>(client, newest).await,
+    );
     nodes
 }
 

@@ -2,7 +2,9 @@
 //!
 //! A refused proposal does not reach the log. Some nodes might be unable to read it, or would have to stop.
 
-use statemachine::{ApplyOutcome, Batch, BatchItem, Command, Entry, FEATURE_LEVEL, Rejection, Request, Role, Stamp, cluster};
+use statemachine::{
+    ApplyOutcome, Batch, BatchItem, Command, Entry, FEATURE_LEVEL, Rejection, Request, Role, Stamp, cluster,
+};
 use tokio::time::Instant;
 use tracing::Instrument as _;
 

@@ -41,7 +41,11 @@ async fn interrupt_removal(is_reached: fn(&Status) -> bool) -> String {
 #[tokio::test(start_paused = true)]
 async fn failure_after_the_joint_configuration_reports_the_change_as_begun() {
     let error = interrupt_removal(|status| status.change.is_some()).await;
-    for part in ["from 1, 2, 3 to 1, 2 has started", "not the leader", "repeat the request"] {
+    for part in [
+        "from 1, 2, 3 to 1, 2 has started",
+        "not the leader",
+        "repeat the request",
+    ] {
         assert!(error.contains(part), "{error}");
     }
 }

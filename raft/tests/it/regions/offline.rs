@@ -1,7 +1,7 @@
 //! A recovered or restored cluster starts fenced if the mesh has other clusters.
 
 use meshkit_raft::restore::Restore;
-use meshkit_raft::single::{RecoveryRequest, OfflineNode};
+use meshkit_raft::single::{OfflineNode, RecoveryRequest};
 use meshkit_raft::testing::{config, identity};
 use statemachine::{Position, RestoreMesh, Revision, Role};
 

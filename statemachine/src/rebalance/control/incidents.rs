@@ -96,7 +96,8 @@ impl Incidents {
 /// Returns true if a peer is dead, draining, drained or stopping.
 pub(super) fn is_leaving(seen: &Observation<'_>, peer: &Peer) -> bool {
     let condition = seen.reports.get(&peer.id).map(|heard| heard.report.condition);
-    placement_status(peer) == PlacementStatus::Loses || matches!(condition, Some(Condition::HandingOver | Condition::Leaving))
+    placement_status(peer) == PlacementStatus::Loses
+        || matches!(condition, Some(Condition::HandingOver | Condition::Leaving))
 }
 
 /// Counts shards that need a new owner, by pool. Shards that cannot move are left out: they would block plans forever.

@@ -417,7 +417,10 @@ impl Simulation {
     fn beat(&mut self) {
         let now_ms = self.world.now_ms;
         for (id, actor) in self.actors.clone().into_iter().filter(|(_, actor)| !actor.is_silent) {
-            let (report, known) = (self.report(&id, &actor), ReplicatedHealth::of(self.mesh().peer(&id).unwrap()));
+            let (report, known) = (
+                self.report(&id, &actor),
+                ReplicatedHealth::of(self.mesh().peer(&id).unwrap()),
+            );
             self.leader.table.beat(&id, known, now_ms, report);
             let heard = Arc::new(self.leader.table.heard(&id).unwrap().clone());
             self.leader.reports.insert(id, heard);

@@ -121,7 +121,12 @@ fn start(world: &mut World, peer: u8) {
 
 /// Runs one round of the repair loop.
 fn repair(world: &mut World) {
-    let round = reconcile::round(&world.state.mesh, world.now_ms, &MoveBackoff::default(), &Loads::default());
+    let round = reconcile::round(
+        &world.state.mesh,
+        world.now_ms,
+        &MoveBackoff::default(),
+        &Loads::default(),
+    );
     for moves in round.moves(&world.state.mesh, usize::MAX) {
         run(world, moves);
     }

@@ -11,7 +11,9 @@ use super::*;
 use crate::shards::{end, move_to, shard};
 
 fn evaluate(world: &mut World, table: &mut Table) {
-    let seen = table.evaluate(world.now_ms, ReplicatedHealth::all(&world.state.mesh)).seen;
+    let seen = table
+        .evaluate(world.now_ms, ReplicatedHealth::all(&world.state.mesh))
+        .seen;
     let count = seen.len();
     assert_eq!(
         run(world, ObservePeers { seen }),
@@ -91,7 +93,12 @@ fn joiner_without_heartbeats_of_its_own_dies() {
         evaluate(world, table);
     }
     assert_eq!(peer(world, 0).health, Health::Dead);
-    table.beat(&peer_id(0), ReplicatedHealth::of(peer(world, 0)), world.now_ms, Report::default());
+    table.beat(
+        &peer_id(0),
+        ReplicatedHealth::of(peer(world, 0)),
+        world.now_ms,
+        Report::default(),
+    );
     let late = Report {
         condition: Condition::Leaving,
         ..Report::default()

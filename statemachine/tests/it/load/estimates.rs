@@ -78,9 +78,10 @@ fn estimate_travels_with_the_shard_and_outdated_reports_are_ignored() {
         capacity: 1_000,
         ..Report::default()
     };
-    leader
-        .heard
-        .insert(peer_id(0), Arc::new(HeartbeatState::new(leader.world.now_ms, unsampled)));
+    leader.heard.insert(
+        peer_id(0),
+        Arc::new(HeartbeatState::new(leader.world.now_ms, unsampled)),
+    );
     leader.move_shard(1, 1);
     for loads in [leader.loads(), leader.beat()] {
         assert_eq!(peer_loads(&loads.recent), [200, 700]);

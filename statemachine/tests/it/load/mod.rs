@@ -126,8 +126,10 @@ impl Leader {
     fn beat(&mut self) -> Snapshots {
         self.world.now_ms += BEAT_MS;
         for (peer, report) in (0..).zip(&self.next) {
-            self.heard
-                .insert(peer_id(peer), Arc::new(HeartbeatState::new(self.world.now_ms, report.clone())));
+            self.heard.insert(
+                peer_id(peer),
+                Arc::new(HeartbeatState::new(self.world.now_ms, report.clone())),
+            );
         }
         self.loads()
     }

@@ -72,7 +72,12 @@ fn placement_without_load_reports_is_that_of_the_strategy() {
     let mut leader = Leader::owning(&[10, 30, 20, 40]);
     leader.beat();
     leader.kill(3);
-    let by_count = reconcile::round(leader.mesh(), leader.world.now_ms, &MoveBackoff::default(), &Loads::default());
+    let by_count = reconcile::round(
+        leader.mesh(),
+        leader.world.now_ms,
+        &MoveBackoff::default(),
+        &Loads::default(),
+    );
     assert!(!by_count.is_idle());
     assert_eq!(leader.round(), by_count);
 }

@@ -85,7 +85,10 @@ fn retried_seize_is_replayed_only_while_the_cluster_is_active() {
     catch_up(&mut a, &b);
     unfence(&mut a, term(1026, 0));
     fail_over(&mut b, &mut a);
-    assert!(matches!(b.apply(&Entry::Command(proposal.into())), ApplyOutcome::Refused(_)));
+    assert!(matches!(
+        b.apply(&Entry::Command(proposal.into())),
+        ApplyOutcome::Refused(_)
+    ));
     assert_eq!(
         a.state.mesh.last_cut().unwrap().fork.next(),
         of,

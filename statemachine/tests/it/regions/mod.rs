@@ -10,8 +10,8 @@ mod topology;
 use std::sync::Arc;
 
 use statemachine::{
-    ApplyOutcome, ApplyCluster, Batch, BatchItem, BeginFailover, ChangeVoters, ClusterId, Command, EnrollCluster, Entry,
-    Epoch, FailoverCause, FinishFailover, Freeze, HandOver, Hash, NodeId, OperationId, Outcome, Reclaim,
+    ApplyCluster, ApplyOutcome, Batch, BatchItem, BeginFailover, ChangeVoters, ClusterId, Command, EnrollCluster,
+    Entry, Epoch, FailoverCause, FinishFailover, Freeze, HandOver, Hash, NodeId, OperationId, Outcome, Reclaim,
     RecordProgress, Recorded, Rejection, Revision, Role, Seize, SetConfig, SetConfigWithWitness, SettleVoters, Stamp,
     Term, TimelineId,
     cluster::{self, FenceCause, Incarnation, NodeFacts},
@@ -60,7 +60,8 @@ fn rejected(world: &World, command: impl Into<Command>) -> &'static str {
 fn refused(world: &World, command: impl Into<Command>) -> Rejection {
     let (mut after, proposal) = (world.clone(), world.proposal(command.into()));
     let preview = statemachine::preview(&world.state, &proposal).outcome;
-    let (ApplyOutcome::Refused(shown), ApplyOutcome::Refused(rejection)) = (preview, after.apply(&Entry::Command(proposal.into())))
+    let (ApplyOutcome::Refused(shown), ApplyOutcome::Refused(rejection)) =
+        (preview, after.apply(&Entry::Command(proposal.into())))
     else {
         panic!("the command took a revision");
     };

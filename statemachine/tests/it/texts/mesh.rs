@@ -7,7 +7,7 @@ use meshkit_statemachine::{
     NodeAction, NodeId, ObservePeers, OperationId, Outcome, PatchPeer, PeerId, PromoteCluster, RecordChange,
     RecordRefusals, Refusal, RegisterPeer, RejectStaged, RestoreMesh, Revision, RollbackConfig, SetConfig, TimelineId,
     UncordonPeer, UndrainPeer,
-    record::{Attributes, ClusterPhase, ClusterSpec, Fencing, Health, SessionScope, Overrides, PeerSpec, Scope},
+    record::{Attributes, ClusterPhase, ClusterSpec, Fencing, Health, Overrides, PeerSpec, Scope, SessionScope},
 };
 
 use super::Script;

@@ -7,9 +7,9 @@ use proto::v1::{
     audit_record::{Outcome, record::Record},
 };
 use statemachine::{
-    AdvanceDrain, ApplyOutcome, ApplyCluster, ClusterId, Command, Conditions, CordonPeer, DeregisterPeer, DrainPeer, Entry,
-    Hash, Idempotency, InitMesh, MeshId, NodeId, Origin, PeerId, Proposal, RecordRefusals, RegisterPeer, SetConfig,
-    Stamp, State, TimelineId,
+    AdvanceDrain, ApplyCluster, ApplyOutcome, ClusterId, Command, Conditions, CordonPeer, DeregisterPeer, DrainPeer,
+    Entry, Hash, Idempotency, InitMesh, MeshId, NodeId, Origin, PeerId, Proposal, RecordRefusals, RegisterPeer,
+    SetConfig, Stamp, State, TimelineId,
     record::{ClusterSpec, Fencing, PeerSpec},
 };
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use proto::v1::presence::Condition;
 
-use super::{Position, Core, Leaving};
+use super::{Core, Leaving, Position};
 
 /// The longest pause between heartbeats during a hand-over, so that a new leader learns of it quickly.
 const BEAT_EVERY: Duration = Duration::from_millis(250);

@@ -6,7 +6,7 @@ use proto::v1::shard::r#move::Step;
 
 use super::{
     super::event::{Acknowledgement, Action, ShardKey},
-    Ack, Core, Gate, Moving, Preparation, AckState, Token, Touched,
+    Ack, AckState, Core, Gate, Moving, Preparation, Token, Touched,
 };
 
 impl Core {

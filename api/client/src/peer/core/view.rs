@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use proto::v1::{self, namespace::Ownership, shard::r#move::Cause};
 
-use super::{Position, Core, Moving, Owner, ShardView, ShardKey, Touched};
+use super::{Core, Moving, Owner, Position, ShardKey, ShardView, Touched};
 use crate::shards::{Change, Token, Update};
 
 impl Core {

@@ -89,7 +89,11 @@ fn lease_of_an_earlier_epoch_is_invalid() {
     assert_eq!(core.on(s(1), begun(2)), [beat(5), stop(Why::Epoch)]);
     core.on(s(1), Event::Stopped { shard: key() });
     assert_eq!(core.on(s(1), whole(6, vec![at(2)])), []);
-    assert_eq!(core.on(s(1), answered(s(1), LEASE, 900)), [], "the lease is from a deposed leader");
+    assert_eq!(
+        core.on(s(1), answered(s(1), LEASE, 900)),
+        [],
+        "the lease is from a deposed leader"
+    );
     assert_eq!(core.on(s(2), answered_at(2, s(1), LEASE, 6)), [beat(6), start(2)]);
 }
 

@@ -12,7 +12,7 @@ use statemachine::{
 };
 use tonic::Response;
 
-use super::{selected_namespaces, bounded, namespace_id, revision};
+use super::{bounded, namespace_id, revision, selected_namespaces};
 use crate::{
     Error,
     read::history::{self, ReadCancellation},
@@ -119,7 +119,11 @@ impl ShardComparison {
                 .for_each(|peer| self.load(peer).replicas_after += 1);
         }
         let name = |owner: &Option<PeerId>| owner.as_ref().map(ToString::to_string).unwrap_or_default();
-        let keeps = |peer: &PeerId| after.peer(peer).is_some_and(|peer| placement_status(peer) != PlacementStatus::Loses);
+        let keeps = |peer: &PeerId| {
+            after
+                .peer(peer)
+                .is_some_and(|peer| placement_status(peer) != PlacementStatus::Loses)
+        };
         for changed in simulate::diff(before, after, id) {
             let (old, new) = (changed.before.unwrap_or_default(), changed.after.unwrap_or_default());
             let there = old.1 != 0 && new.1 != 0;

@@ -144,7 +144,11 @@ mod tests {
         // The JSON form counts towards the size once it exists.
         pages.put(page("e", 400));
         pages.put(page("f", 400));
-        let text = pages.get(&page_query("f")).unwrap().encoded.text(|| Ok(vec![b'x'; 500]));
+        let text = pages
+            .get(&page_query("f"))
+            .unwrap()
+            .encoded
+            .text(|| Ok(vec![b'x'; 500]));
         assert_eq!(text.unwrap().len(), 500);
         assert_eq!(["e", "f"].map(kept), [false, true]);
         tokio::time::advance(KEEP).await;

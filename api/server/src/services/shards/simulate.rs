@@ -20,7 +20,7 @@ use statemachine::{
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::Response;
 
-use super::{selected_namespaces, bounded, namespace_id};
+use super::{bounded, namespace_id, selected_namespaces};
 use crate::{
     Error,
     call::Call,
@@ -130,8 +130,11 @@ struct SimulationPermit {
 
 /// Returns the error for a computation that missed its deadline.
 pub(in crate::services) fn deadline_error() -> Error {
-    Error::new(Code::DeadlineExceeded, "cannot compute the placement before the deadline")
-        .hint("name one namespace, or use a longer timeout: the time grows with shards, peers and replicas")
+    Error::new(
+        Code::DeadlineExceeded,
+        "cannot compute the placement before the deadline",
+    )
+    .hint("name one namespace, or use a longer timeout: the time grows with shards, peers and replicas")
 }
 
 impl Api {

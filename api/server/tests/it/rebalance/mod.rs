@@ -10,7 +10,7 @@ use statemachine::{AdvancePlan, Placement, ShapeNamespace, record::Guardrail};
 
 use crate::{
     shards::propose,
-    world::{ADMIN, TestResponse, OPERATE, World},
+    world::{ADMIN, OPERATE, TestResponse, World},
 };
 
 const PLANS: &str = "/meshkit/rebalance-plans";

@@ -314,7 +314,10 @@ async fn reseed_drops_cut_history_from_watches_and_its_tail_imports_once() {
         .await
         .refused(400, "invalid_argument");
     replicate(&b, &a).await;
-    assert_eq!(resumed.next_non_progress().await.data["unit"]["action"], "replication.import");
+    assert_eq!(
+        resumed.next_non_progress().await.data["unit"]["action"],
+        "replication.import"
+    );
     let beyond = format!("/meshkit/peers:watch?token={}", end["token"].as_str().unwrap());
     assert_eq!(get(&a, &beyond, &[]).await.json()["code"], "diverged");
 }
