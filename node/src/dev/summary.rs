@@ -10,7 +10,7 @@ use crate::printing::println;
 
 use super::children::Children;
 use super::configs::write;
-use super::credentials::Credentials;
+use super::credentials::{self, Credentials};
 use super::detach;
 use super::fleet;
 use super::layout::Layout;
@@ -85,6 +85,7 @@ impl Summary<'_> {
         self.write(layout)?;
         if is_detached {
             self.print("Next");
+            self.print_console(layout);
             let file = layout.file(detach::PID_FILE);
             println!(
                 "\nThe mesh runs in the background. Stop it with: kill $(cat {})",
@@ -93,6 +94,7 @@ impl Summary<'_> {
             return write(&file, &format!("{}\n", std::process::id()), Secrecy::Public);
         }
         self.print("In another terminal");
+        self.print_console(layout);
         println!("\nCtrl-C here stops everything.");
         Ok(())
     }
@@ -189,6 +191,17 @@ impl Summary<'_> {
             None if service.is_some() => {}
             None => self.print_first_steps(first),
         }
+    }
+
+    /// Prints the console's address, and the token to sign in with.
+    fn print_console(&self, layout: &Layout) {
+        let Some(node) = self.plan.regions.first().and_then(|region| region.nodes.first()) else {
+            return;
+        };
+        let token = shell_word(&credentials::token_file(layout, "admin"));
+        println!("\nIn a browser, which will warn about this mesh's own certificate authority:\n");
+        println!("  https://{}/console", node.process.address());
+        println!("  Sign in with the token file {token}");
     }
 
     fn print_failover(&self, active: &Region, passive: &Region) {

@@ -1,4 +1,4 @@
-//! Endpoints outside the contract: liveness, readiness, metrics, OpenAPI, gRPC health and gRPC reflection.
+//! Endpoints outside the contract: liveness, readiness, metrics, OpenAPI, the console, gRPC health and gRPC reflection.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use statemachine::Role;
 use tokio::time::{Instant, timeout_at};
 use tonic::body::Body;
 
-use super::{Pipeline, RequestResources, deadlines, health_watch};
+use super::{Pipeline, RequestResources, console, deadlines, health_watch};
 use crate::{
     Error,
     auth::Principal,
@@ -36,7 +36,10 @@ impl Builtin {
     /// Returns true if the request needs no credential. A health watch needs one if it is over a quota.
     pub(super) fn allows_anonymous(self, head: &Head) -> bool {
         match self {
-            Self::Page(page) => matches!(page, SystemPage::Live | SystemPage::Ready | SystemPage::OpenApi),
+            Self::Page(page) => matches!(
+                page,
+                SystemPage::Live | SystemPage::Ready | SystemPage::OpenApi | SystemPage::Console
+            ),
             Self::Grpc(service) => service == ServiceId::Health && head.uri.path() != health_watch::PATH,
         }
     }
@@ -105,16 +108,18 @@ pub(super) enum SystemPage {
     Metrics,
     /// The OpenAPI document.
     OpenApi,
+    /// The files of the web console.
+    Console,
 }
 
 impl SystemPage {
-    pub(super) fn of(path: &str) -> Option<Self> {
-        match path {
+    pub(super) fn of(head: &Head) -> Option<Self> {
+        match head.uri.path() {
             "/livez" => Some(Self::Live),
             "/readyz" => Some(Self::Ready),
             "/metrics" => Some(Self::Metrics),
             "/openapi.json" => Some(Self::OpenApi),
-            _ => None,
+            _ => console::serves(head).then_some(Self::Console),
         }
     }
 
@@ -124,6 +129,7 @@ impl SystemPage {
             Self::Ready => "readyz",
             Self::Metrics => "metrics",
             Self::OpenApi => "openapi",
+            Self::Console => "console",
         }
     }
 }
@@ -166,6 +172,7 @@ async fn render(page: SystemPage, core: &Core, openapi: &Bytes, head: &Head) -> 
             )
         }
         SystemPage::OpenApi => (StatusCode::OK, "application/json", openapi.clone()),
+        SystemPage::Console => return console::respond(head),
     };
     let mut response = Response::new(full(body));
     *response.status_mut() = status;

@@ -6,6 +6,7 @@ mod auth_failures;
 mod authenticate;
 mod authorize;
 mod builtin;
+mod console;
 mod context;
 mod deadlines;
 mod dispatch;

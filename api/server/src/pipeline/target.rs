@@ -49,7 +49,7 @@ impl Pipeline {
             exchange.method = Some(method);
             return Ok(RequestTarget::Rpc(method, RpcForm::Grpc(service)));
         }
-        if let Some(page) = SystemPage::of(path) {
+        if let Some(page) = SystemPage::of(head) {
             exchange.other = page.as_str();
             if head.method != http::Method::GET && head.method != http::Method::HEAD {
                 return Err(rest::other_verb(&["GET", "HEAD"]));

@@ -9,6 +9,7 @@
 mod access;
 mod approvals;
 mod backup;
+mod console;
 mod etag_lists;
 mod golden;
 mod grpc;

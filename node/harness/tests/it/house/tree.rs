@@ -78,7 +78,7 @@ impl Tree {
                 let path = entry.unwrap().path();
                 let name = path.file_name().unwrap().to_string_lossy().into_owned();
                 if path.is_dir() {
-                    if name != "target" && !name.starts_with('.') {
+                    if name != "target" && name != "node_modules" && !name.starts_with('.') {
                         folders.push(path);
                     }
                 } else if wanted(&path) {
