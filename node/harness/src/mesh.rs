@@ -376,6 +376,10 @@ impl Mesh {
 
     /// Stops everything in good order, as Ctrl-C does.
     pub fn stop(mut self) -> Result<(), Error> {
+        self.terminate()
+    }
+
+    fn terminate(&mut self) -> Result<(), Error> {
         for own in self.own.values_mut() {
             if own.ended()?.is_none() {
                 own.signal(Signal::TERM)?;
@@ -427,6 +431,12 @@ impl Drop for Mesh {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("{}", self.logs());
+        }
+        // An instrumented program writes its profile only if it exits normally.
+        if std::env::var_os("LLVM_PROFILE_FILE").is_some()
+            && let Err(error) = self.terminate()
+        {
+            eprintln!("{error}");
         }
         // `dev` may have been stopped by the test; its children die with it in any case.
         if let Some(dev) = &mut self.dev
