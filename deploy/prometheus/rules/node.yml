@@ -1,0 +1,89 @@
+# Alerts for a node's disk, clock and certificates. Every node reports its cluster's alarms, so `node` names the affected one.
+groups:
+  - name: meshkit-node
+    rules:
+      - alert: MeshKitDiskLow
+        # By default this is 5 % of the disk, and at least 1.25 GiB. Lower the factor if you have raised the mark.
+        expr: meshkit_disk_free_bytes < 5 * meshkit_disk_mark_bytes
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: A node's free disk space is below 5 times its mark.
+          description: Free space or enlarge the disk. At the mark, the node refuses mutations.
+          runbook: docs/runbooks/node-alerts.md#meshkitdisklow
+      - alert: MeshKitDiskFillingUp
+        expr: predict_linear(meshkit_disk_free_bytes[1h], 4 * 3600) < meshkit_disk_mark_bytes
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: At its current rate, a node's disk reaches the mark within 4 hours.
+          description: Find what grows on the file system of `node.data_dir`.
+          runbook: docs/runbooks/node-alerts.md#meshkitdiskfillingup
+      - alert: MeshKitDiskFull
+        expr: max by (job, node_cluster, node) (meshkit_alarm{name="NOSPACE"})
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: A node's disk is below its mark.
+          description: Run `mesh status`, and free space on the node. If all nodes are full, the cluster refuses mutations.
+          runbook: docs/runbooks/node-alerts.md#meshkitdiskfull
+      - alert: MeshKitStateCorrupt
+        expr: max by (job, node_cluster, node) (meshkit_alarm{name="CORRUPT"})
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: A node's state is damaged.
+          description: Run `mesh alarms list`, and keep a copy of the data directory before you rebuild the node.
+          runbook: docs/runbooks/node-alerts.md#meshkitstatecorrupt
+      - alert: MeshKitClockDrifting
+        # 0.5 s is half the default of `policy.clock_offset`.
+        expr: max by (job, node_cluster, node) (abs(meshkit_clock_offset_seconds)) > 0.5
+        for: 5m
+        labels:
+          severity: info
+        annotations:
+          summary: A node's clock has been over 0.5 seconds from the voters' median for 5 minutes.
+          description: Check the time service on the node, for example with `chronyc tracking`.
+          runbook: docs/runbooks/node-alerts.md#meshkitclockdrifting
+      - alert: MeshKitClockOff
+        expr: max by (job, node_cluster, node) (meshkit_alarm{name="CLOCK"})
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: A node's clock is beyond `policy.clock_offset`, so the node does not lead.
+          description: Run `mesh status` to see the offset, and correct the time on the node.
+          runbook: docs/runbooks/node-alerts.md#meshkitclockoff
+      - alert: MeshKitCertificateExpiresSoon
+        expr: max by (job, node_cluster, node) (meshkit_alarm{name="CERTIFICATE"})
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: A node's certificate or attestation statement expires soon.
+          description: Run `mesh alarms list` against the node to see the date, and renew it.
+          runbook: docs/runbooks/node-alerts.md#meshkitcertificateexpiressoon
+      - alert: MeshKitCaExpiresSoon
+        expr: min by (job, fingerprint) (meshkit_certificate_expiry_seconds{use="ca"}) - time() < 60 * 86400
+        labels:
+          severity: warning
+        annotations:
+          summary: A trusted certificate authority expires within 60 days.
+          description: Replace the authority. If you already have, remove the old one from `tls.ca_file`.
+          runbook: docs/runbooks/node-alerts.md#meshkitcaexpiressoon
+      - alert: MeshKitCertificateExpiresThisWeek
+        # The inner `max` ignores an old authority that stays in the bundle during a rotation.
+        expr: >-
+          min by (job, node_cluster, instance) (
+            max by (job, node_cluster, instance, use) (meshkit_certificate_expiry_seconds)
+          ) - time() < 7 * 86400
+        labels:
+          severity: critical
+        annotations:
+          summary: A node's certificate, or its last authority, expires within 7 days.
+          description: Renew it now. Afterwards, clients and other nodes refuse this node.
+          runbook: docs/runbooks/node-alerts.md#meshkitcertificateexpiresthisweek
