@@ -1,9 +1,10 @@
-//! Every alert rule has a test and a runbook section, and reads only documented metrics.
+//! Every alert rule has a test and a runbook section, and reads only documented metrics and labels.
 
-use super::tree::File;
+use super::{promql::Metrics, tree::File};
 
 pub fn complaints(files: &[File]) -> Vec<String> {
     let has = |path: &str, text: String| files.iter().any(|file| file.path == path && file.text.contains(&text));
+    let metrics = Metrics::documented(files);
     let mut complaints = Vec::new();
     for rules in files
         .iter()
@@ -22,15 +23,18 @@ pub fn complaints(files: &[File]) -> Vec<String> {
             if !runbook.is_some_and(|path| has(path, format!("## {name}\n"))) {
                 complaints.push(format!("{name} has no runbook section"));
             }
-            let words = alert.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-            for metric in words.filter(|word| word.starts_with("meshkit_")) {
-                if !has("docs/metrics.md", format!("`{}`", metric.trim_end_matches("_bucket"))) {
-                    complaints.push(format!("{name} reads the unknown metric {metric}"));
-                }
+            for unknown in metrics.unknown(expression(alert), "") {
+                complaints.push(format!("{name} reads the unknown {unknown}"));
             }
         }
     }
     complaints
+}
+
+/// Returns a rule's text from `expr:` up to its labels. That includes `for:`, which names no metric.
+fn expression(alert: &str) -> &str {
+    let (_, rest) = alert.split_once("expr:").unwrap();
+    rest.split("labels:").next().unwrap()
 }
 
 #[test]
@@ -42,7 +46,7 @@ fn missing_test_runbook_and_metric_are_found() {
         ),
         File::new("deploy/prometheus/tests/a.yml", "alertname=\"Full\""),
         File::new("docs/a.md", "## Full\n"),
-        File::new("docs/metrics.md", "`meshkit_disk`"),
+        File::new("docs/metrics.md", "| `meshkit_disk` | gauge | | Free space | |"),
     ];
     for present in 1..=files.len() {
         assert_eq!(complaints(&files[..present]).len(), files.len() - present);

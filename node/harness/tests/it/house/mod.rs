@@ -7,8 +7,10 @@ mod alerts;
 mod arrows;
 mod banned;
 mod circles;
+mod dashboards;
 mod errors;
 mod imports;
+mod promql;
 mod protection;
 mod sdk_tree;
 mod source;
@@ -71,6 +73,11 @@ fn files_are_small_enough_to_read() {
 #[test]
 fn every_alert_has_a_test_and_a_runbook() {
     none(&alerts::complaints(&Tree::load().docs_and_rules()));
+}
+
+#[test]
+fn dashboard_panels_are_described_and_read_documented_metrics() {
+    none(&dashboards::complaints(&Tree::load().docs_and_rules()));
 }
 
 #[test]

@@ -57,8 +57,9 @@ impl Tree {
 
     pub fn docs_and_rules(&self) -> Vec<File> {
         self.files(|path| {
-            path.extension()
-                .is_some_and(|extension| extension == "md" || extension == "yml")
+            let is_dashboard = path.starts_with(self.root.join("deploy/grafana/dashboards"));
+            let extension = path.extension().unwrap_or_default();
+            is_dashboard || extension == "md" || extension == "yml"
         })
     }
 
