@@ -129,7 +129,7 @@ DASHBOARD = dashboard(
         ),
         graph(
             "Failed requests",
-            "Requests per second by error code, client errors and redirects included.",
+            "Requests per second by error code, client errors included. The rate omits the first failures of each kind.",
             ("sum by (code) (" + rate("meshkit_api_requests_total", CLUSTER + ', code!="ok"') + ")", "{{code}}"),
             unit="reqps",
             empty="No failures reported",

@@ -13,6 +13,7 @@ STATES = {
     "failed": "red",
 }
 STATE = on_nodes(ACTIVE_LEADER, state_number("meshkit_rebalancer_state", MESH, "state", STATES))
+# Every node records every plan, which cancels out in the quotient of these two.
 PLAN_SECONDS = f"increase(meshkit_rebalancer_plan_duration_seconds_sum{{{MESH}}}[1h])"
 PLAN_COUNT = f"increase(meshkit_rebalancer_plan_duration_seconds_count{{{MESH}}}[1h])"
 
@@ -124,7 +125,7 @@ DASHBOARD = dashboard(
         graph(
             "Mean plan duration",
             "Mean time from start to end of the plans that finished in the last hour, pauses included.",
-            (on_nodes(NEWEST_NODE, f"{PLAN_SECONDS} / ({PLAN_COUNT} > 0)"), "mean"),
+            (f"sum({PLAN_SECONDS}) / (sum({PLAN_COUNT}) > 0)", "mean"),
             unit="s",
             empty="No finished plans reported",
         ),
