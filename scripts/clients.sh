@@ -5,6 +5,7 @@
 #   scripts/clients.sh [SET...]     installs these sets, or all; exits 1 with the reason if one cannot be installed
 #
 #   api          Python's gRPC, protobuf and HTTP/3
+#   console      the build tools and the browser driver of console/
 #   contract     schemathesis and an OpenAPI validator
 #   python       openapi-python-client
 #   sdk          the dependencies, build tools, type stubs and pytest for api/python
@@ -45,9 +46,9 @@ download_wheels() {
     mv "$into/wheels.new" "$into/wheels"
 }
 
-# install_npm SET: installs the packages of the set's lock file, without running their scripts.
+# install_npm SET FOLDER: installs the packages of the folder's lock file, without running their scripts.
 install_npm() {
-    local from=$here/clients/$1 into=$cache/$1
+    local from=$2 into=$cache/$1
     { command -v node && command -v npm; } >/dev/null || missing "Node.js and npm are not installed"
     node -e 'process.exit(parseInt(process.versions.node) < 20 ? 1 : 0)' || missing "Node.js is older than 20"
     if ! cmp -s "$from/package-lock.json" "$into/installed.txt"; then
@@ -76,20 +77,21 @@ if command -v flock >/dev/null; then
     exec 9>"$cache/lock"
     flock 9
 fi
-[[ $# -gt 0 ]] || set -- api contract python sdk typescript
+[[ $# -gt 0 ]] || set -- api console contract python sdk typescript
 for name in "$@"; do
     case $name in
     api)
         check_curl
         install_pip api 10
         ;;
+    console) install_npm console "$here/../console" ;;
     contract) install_pip contract 10 ;;
     python) install_pip python 11 ;;
     sdk)
         install_pip sdk 10
         download_wheels sdk
         ;;
-    typescript) install_npm typescript ;;
-    *) missing "there is no set '$name'; the sets are api, contract, python, sdk and typescript" ;;
+    typescript) install_npm typescript "$here/clients/typescript" ;;
+    *) missing "there is no set '$name'; the sets are api, console, contract, python, sdk and typescript" ;;
     esac
 done

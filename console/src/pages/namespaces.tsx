@@ -1,0 +1,119 @@
+// The list of namespaces, and the page of one.
+
+import { ActionButtons } from "../actions/buttons";
+import { createPlan } from "../actions/catalog";
+import type { Schema } from "../api/types";
+import { record, useList, useQuery } from "../state/query";
+import { href, useParam } from "../state/router";
+import { FilterField } from "../ui/fields";
+import { number, words } from "../ui/format";
+import { Facts, Loaded, Page, Section } from "../ui/layout";
+import { ListTable } from "../ui/table";
+import { Badge, RecordLink, Time } from "../ui/text";
+import { ShardMap } from "./shard-map";
+import { FilteredShards } from "./shards";
+
+function ownershipOf({ ownership }: Schema<"Namespace">): string {
+  return words(ownership).replace("ownership ", "");
+}
+
+export function NamespacesPage() {
+  const namespaces = useList((reader, limit) => reader.list("/meshkit/namespaces", {}, limit), [], {
+    on: ["namespace"],
+  });
+  return (
+    <Page title="Namespaces" actions={<a href={href(["shards"])}>All shards</a>}>
+      <div class="card">
+        <ListTable
+          query={namespaces}
+          rowKey={(namespace) => namespace.id}
+          empty="There is no namespace yet."
+          columns={{
+            Namespace: (namespace) => <RecordLink kind="namespace" id={namespace.id} />,
+            Phase: (namespace) => <Badge value={namespace.phase} />,
+            Shards: (namespace) => number(namespace.shards),
+            Replicas: (namespace) => namespace.replicas,
+            Strategy: (namespace) => words(namespace.strategy),
+            Ownership: ownershipOf,
+            Service: (namespace) => namespace.service,
+          }}
+        />
+      </div>
+    </Page>
+  );
+}
+
+export function NamespacePage({ id }: { id: string }) {
+  const query = useQuery((reader) => reader.get("/meshkit/namespaces/{id}", { id }), [id], {
+    on: record("namespace", id),
+  });
+  return (
+    <Page
+      title={id}
+      parent={["Namespaces", "namespaces"]}
+      badges={query.data && <Badge value={query.data.phase} />}
+      actions={query.data && <ActionButtons actions={[createPlan(id)]} />}
+    >
+      <Loaded query={query}>
+        {(namespace) => (
+          <>
+            <ShardMap namespace={id} />
+            <Section title="Shards">
+              <FilteredShards namespace={id} />
+            </Section>
+            <Locate namespace={id} />
+            <Details namespace={namespace} />
+          </>
+        )}
+      </Loaded>
+    </Page>
+  );
+}
+
+function Locate({ namespace }: { namespace: string }) {
+  const [key, setKey] = useParam("key");
+  const query = useQuery(
+    async (reader) => (key ? reader.get("/meshkit/shards:locate", { namespace, key }) : null),
+    [namespace, key],
+    { on: ({ after }) => key !== "" && after?.shard?.namespace === namespace },
+  );
+  return (
+    <Section title="Locate a key">
+      <FilterField label="Key" placeholder="such as customer-17" value={key} onChange={setKey} />
+      <Loaded query={query}>
+        {(shard) =>
+          shard && (
+            <p role="status">
+              The key is in <RecordLink kind="shard" id={`${namespace}/${shard.shard}`} />, owned by{" "}
+              {shard.owner ? <RecordLink kind="peer" id={shard.owner} /> : "no peer"}.
+            </p>
+          )
+        }
+      </Loaded>
+    </Section>
+  );
+}
+
+function Details({ namespace }: { namespace: Schema<"Namespace"> }) {
+  const { policy, rebalance, operation } = namespace;
+  return (
+    <Section title="Details">
+      <Facts
+        of={{
+          Operation: operation && <RecordLink kind="operation" id={operation} />,
+          Shards: number(namespace.shards),
+          Replicas: namespace.replicas,
+          Strategy: words(namespace.strategy),
+          Ownership: ownershipOf(namespace),
+          Service: namespace.service,
+          Selector: namespace.selector,
+          "Preferred region": namespace.region,
+          "Hand-off": policy && words(policy.handOff),
+          "Moves at once": policy?.movesMax,
+          Rebalancing: rebalance && (rebalance.enabled ? rebalance.window || "on" : "off"),
+          Created: <Time at={namespace.createdAt} />,
+        }}
+      />
+    </Section>
+  );
+}

@@ -1,0 +1,76 @@
+// The list of peers, with search.
+
+import type { List, Reader } from "../api/client";
+import type { Peer } from "../api/types";
+import { findPeers } from "../state/peer-index";
+import { useList } from "../state/query";
+import { useParam } from "../state/router";
+import { EnumFilter, FilterField } from "../ui/fields";
+import { Page } from "../ui/layout";
+import { ListTable } from "../ui/table";
+import { Badge, labelsOf, RecordLink } from "../ui/text";
+
+interface Filter {
+  text: string;
+  status: Peer["status"];
+  health: Peer["health"];
+}
+
+function searchable({ id, endpoints, zone, region, role, service, labels }: Peer): string {
+  const pairs = Object.entries(labels).map(([name, value]) => `${name}=${value}`);
+  return [id, ...endpoints, zone, region, role, service, ...pairs].join(" ").toLowerCase();
+}
+
+async function search(reader: Reader, { text, status, health }: Filter, limit: number): Promise<List<Peer>> {
+  if (!text && !health) return reader.list("/meshkit/peers", { status }, limit);
+  const terms = text.toLowerCase().split(/\s+/);
+  const found = await findPeers(reader, (peer) => {
+    if ((status && peer.status !== status) || (health && peer.health !== health)) return false;
+    const haystack = searchable(peer);
+    return terms.every((term) => haystack.includes(term));
+  });
+  return { items: found.slice(0, limit), hasMore: found.length > limit, revision: reader.revision };
+}
+
+export function PeersPage() {
+  const [text, setText] = useParam("q");
+  const [status, setStatus] = useParam<Peer["status"]>("status");
+  const [health, setHealth] = useParam<Peer["health"]>("health");
+  const filter = { text, status, health };
+  const peers = useList((reader, limit) => search(reader, filter, limit), [filter], { on: ["peer"] });
+  return (
+    <Page title="Peers">
+      <div class="card">
+        <div class="filters">
+          <FilterField label="Search" placeholder="id, address, zone or label" value={text} onChange={setText} />
+          <EnumFilter
+            label="Status"
+            value={status}
+            onChange={setStatus}
+            values={["ACTIVE", "CORDONED", "DRAINING", "DRAINED"]}
+          />
+          <EnumFilter
+            label="Health"
+            value={health}
+            onChange={setHealth}
+            values={["ALIVE", "SUSPECT", "DEAD", "UNKNOWN"]}
+          />
+        </div>
+        <ListTable
+          query={peers}
+          rowKey={(peer) => peer.id}
+          empty={text || status || health ? "No peer matches." : "No peer has registered or joined yet."}
+          columns={{
+            Peer: (peer) => <RecordLink kind="peer" id={peer.id} />,
+            Status: (peer) => <Badge value={peer.status} />,
+            Health: (peer) => <Badge value={peer.health} />,
+            Zone: (peer) => peer.zone,
+            Service: (peer) => peer.service,
+            Endpoint: (peer) => peer.endpoints[0],
+            Labels: (peer) => labelsOf(peer.labels),
+          }}
+        />
+      </div>
+    </Page>
+  );
+}

@@ -1,0 +1,25 @@
+// Checks a page as it is: accessibility, width, and that no text became markup.
+
+import { readFileSync } from "node:fs";
+import { createRequire } from "node:module";
+import { expect, type Page } from "@playwright/test";
+import type axe from "axe-core";
+
+const AXE = readFileSync(createRequire(import.meta.url).resolve("axe-core/axe.min.js"), "utf8");
+/** If set, the folder for screenshots of every page at both widths and in both themes. */
+export const SCREENSHOTS = process.env.MESHKIT_SCREENSHOTS;
+
+export async function inspect(page: Page, name: string, look: string): Promise<void> {
+  await expect(page.locator(".loading")).toHaveCount(0);
+  await page.evaluate(`window.axe || ${AXE}`);
+  const violations = await page.evaluate(async () => {
+    const { violations } = await (window as unknown as { axe: typeof axe }).axe.run({ resultTypes: ["violations"] });
+    return violations.flatMap(({ id, nodes }) => nodes.map(({ html }) => `${id}: ${html}`));
+  });
+  expect.soft(violations, `accessibility of ${name}`).toEqual([]);
+  const overflow = await page.evaluate(() => document.documentElement.scrollWidth - innerWidth);
+  expect.soft(overflow, `sideways scrolling of ${name}`).toBeLessThanOrEqual(0);
+  await expect(page.locator("#app :is(script, b, img[src=x], a[href^=javascript])")).toHaveCount(0);
+  if (SCREENSHOTS)
+    await page.screenshot({ path: `${SCREENSHOTS}/${look}-${name}.png`, fullPage: !name.includes("open") });
+}
