@@ -7,9 +7,11 @@ mod alerts;
 mod arrows;
 mod banned;
 mod circles;
+mod dashboards;
 mod errors;
 mod imports;
 mod plain_english;
+mod promql;
 mod protection;
 mod sdk_tree;
 mod source;
@@ -78,6 +80,11 @@ fn comments_and_documents_are_in_plain_english() {
 #[test]
 fn every_alert_has_a_test_and_a_runbook() {
     none(&alerts::complaints(&Tree::load().docs_and_rules()));
+}
+
+#[test]
+fn dashboard_panels_are_described_and_read_documented_metrics() {
+    none(&dashboards::complaints(&Tree::load().docs_and_rules()));
 }
 
 #[test]
