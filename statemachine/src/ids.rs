@@ -164,13 +164,6 @@ impl ApprovalId {
     }
 }
 
-impl NamespaceId {
-    /// What sorts before every id, to begin a range with; not an id itself.
-    pub(crate) fn least() -> Self {
-        Self("".into())
-    }
-}
-
 impl OperationId {
     /// The id of an operation that is made at a position: unique across timelines, and sorted by revision.
     #[must_use]

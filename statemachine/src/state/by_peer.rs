@@ -1,74 +1,56 @@
-//! Shards, listed by a peer that has to do with them.
+//! An index of shards by peer.
 
 use std::ops::Bound;
 
 use imbl::{OrdMap, OrdSet};
 
 use crate::{
-    NamespaceId, PeerId,
+    PeerId,
     record::{Shard, ShardId},
 };
 
-/// Which shards each peer has, in order, and how many: whoever asks only for the number, as apply does with every move, does
-/// not walk tens of thousands of them.
+/// The shards of each peer, in order. A peer without shards has no entry.
+///
+/// Each peer has its own set, so an insert copies only small nodes of a shallow tree, however many shards the mesh has.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub(super) struct ByPeer {
-    all: OrdSet<(PeerId, ShardId)>,
-    counts: OrdMap<PeerId, u64>,
-}
+pub(super) struct ByPeer(OrdMap<PeerId, OrdSet<ShardId>>);
 
 impl ByPeer {
     pub(super) fn insert(&mut self, peer: &PeerId, shard: &ShardId) {
-        if self.all.insert((peer.clone(), shard.clone())).is_none() {
-            *self.counts.entry(peer.clone()).or_default() += 1;
+        match self.0.get_mut(peer) {
+            Some(shards) => drop(shards.insert(shard.clone())),
+            None => drop(self.0.insert(peer.clone(), OrdSet::unit(shard.clone()))),
         }
     }
 
     pub(super) fn remove(&mut self, peer: &PeerId, shard: &ShardId) {
-        if self.all.remove(&(peer.clone(), shard.clone())).is_none() {
-            return;
-        }
-        match self.count(peer).saturating_sub(1) {
-            0 => drop(self.counts.remove(peer)),
-            left => drop(self.counts.insert(peer.clone(), left)),
+        let Some(shards) = self.0.get_mut(peer) else { return };
+        shards.remove(shard);
+        if shards.is_empty() {
+            self.0.remove(peer);
         }
     }
 
-    /// How many a peer has.
+    /// Returns the number of a peer's shards, without walking them.
     pub(super) fn count(&self, peer: &PeerId) -> u64 {
-        self.counts.get(peer).copied().unwrap_or_default()
+        self.0.get(peer).map_or(0, |shards| shards.len() as u64)
     }
 
-    /// What a peer has, from the one after `after`.
+    /// Returns a peer's shards, from the one after `after`.
     pub(super) fn of(&self, peer: &PeerId, after: Option<&ShardId>) -> impl Iterator<Item = &ShardId> {
-        let peer = peer.clone();
-        let start = after.map_or_else(
-            || Bound::Included((peer.clone(), least())),
-            |after| Bound::Excluded((peer.clone(), after.clone())),
-        );
-        self.all
-            .range((start, Bound::Unbounded))
-            .take_while(move |(other, _)| *other == peer)
-            .map(|(_, shard)| shard)
+        let range = (after.cloned().map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+        self.0.get(peer).map(|shards| shards.range(range)).into_iter().flatten()
     }
 
-    /// All of them in order of peer, from the one after this shard under its owner; none where that has no owner.
+    /// Returns all shards in order of peer, from the one after `last`. Returns none if `last` has no owner.
     pub(super) fn from(&self, last: Option<&Shard>) -> impl Iterator<Item = &ShardId> {
+        let rest_of_owner = last.and_then(|shard| Some(self.of(shard.owner.as_ref()?, Some(&shard.id))));
         let start = match last {
             None => Some(Bound::Unbounded),
-            Some(shard) => shard
-                .owner
-                .clone()
-                .map(|owner| Bound::Excluded((owner, shard.id.clone()))),
+            Some(shard) => shard.owner.clone().map(Bound::Excluded),
         };
-        let listed = start.map(|start| self.all.range((start, Bound::Unbounded)));
-        listed.into_iter().flatten().map(|(_, shard)| shard)
-    }
-}
-
-fn least() -> ShardId {
-    ShardId {
-        namespace: NamespaceId::least(),
-        index: 0,
+        let later_peers = start.map(|start| self.0.range((start, Bound::Unbounded)));
+        let later = later_peers.into_iter().flatten().flat_map(|(_, shards)| shards);
+        rest_of_owner.into_iter().flatten().chain(later)
     }
 }
