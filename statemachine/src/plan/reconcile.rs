@@ -84,8 +84,17 @@ fn homeless(mesh: &MeshState) -> impl Iterator<Item = &ShardId> {
     let lost = losing.flat_map(|peer| mesh.owned_by(&peer.id).chain(mesh.copied_by(&peer.id)));
     let short = mesh
         .namespaces_after(None)
+        .filter(|namespace| is_repaired(namespace))
         .flat_map(|namespace| mesh.short_of(namespace));
     mesh.unowned().chain(lost).chain(short.map(|shard| &shard.id))
+}
+
+/// Returns false for a namespace that is being created or deleted. Its operation takes care of its shards.
+fn is_repaired(namespace: &Namespace) -> bool {
+    match namespace.phase {
+        NamespacePhase::Active | NamespacePhase::Reshaping => true,
+        NamespacePhase::Creating | NamespacePhase::Deleting => false,
+    }
 }
 
 /// Returns the next round for this state, its loads and this mesh time.
@@ -119,10 +128,7 @@ pub fn round(mesh: &MeshState, now_ms: u64, avoid: &Avoid, loads: &Loads) -> Rou
         let Some(id) = homeless.first().map(|shard| &shard.namespace) else {
             continue;
         };
-        let Some(namespace) = mesh.namespace(id).filter(|namespace| match namespace.phase {
-            NamespacePhase::Active | NamespacePhase::Reshaping => true,
-            NamespacePhase::Creating | NamespacePhase::Deleting => false,
-        }) else {
+        let Some(namespace) = mesh.namespace(id).filter(|namespace| is_repaired(namespace)) else {
             continue;
         };
         let key = HoldersKey::of(mesh, namespace);
