@@ -49,6 +49,11 @@ pub trait Handler {
         protection::approvers(mesh, self.action())
     }
 
+    /// Returns true if applying the command takes microseconds, however large the mesh is.
+    fn is_quick(&self) -> bool {
+        false
+    }
+
     /// Returns true if the change itself is made outside of apply, by the node that proposes this.
     fn is_made_outside(&self) -> bool {
         false
@@ -258,15 +263,6 @@ table! {
 }
 
 impl Command {
-    /// Returns true if applying the command takes microseconds, however large the mesh is.
-    #[must_use]
-    pub fn is_quick(&self) -> bool {
-        matches!(
-            self,
-            Self::RegisterPeer(_) | Self::PatchPeer(_) | Self::PatchPeerSpec(_)
-        )
-    }
-
     /// Returns true if the command settles which cluster is active. It runs during a freeze and needs no mesh lease.
     #[must_use]
     pub fn is_role_change(&self) -> bool {

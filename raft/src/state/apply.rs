@@ -240,7 +240,7 @@ fn quick_command(entry: &LogEntry) -> Option<Entry> {
         return None;
     }
     let decoded = codec::decode(Format::Entry, &command.0).ok()?;
-    matches!(&decoded, Entry::Command(proposal) if proposal.command.is_quick()).then_some(decoded)
+    matches!(&decoded, Entry::Command(proposal) if proposal.command.handler().is_quick()).then_some(decoded)
 }
 
 /// Returns the present timeline if the mesh has a topology and this cluster is active.

@@ -82,6 +82,10 @@ impl Handler for PatchPeer {
         Some((Kind::Peer, self.id.to_string()))
     }
 
+    fn is_quick(&self) -> bool {
+        true
+    }
+
     fn rules(&self) -> &'static [&'static Rule] {
         &[check::PEER_EXISTS, check::FORM]
     }
@@ -102,6 +106,10 @@ impl Handler for PatchPeerSpec {
 
     fn level(&self) -> u32 {
         2
+    }
+
+    fn is_quick(&self) -> bool {
+        true
     }
 
     fn rules(&self) -> &'static [&'static Rule] {

@@ -25,6 +25,10 @@ impl Handler for RegisterPeer {
         Some((Kind::Peer, self.id.to_string()))
     }
 
+    fn is_quick(&self) -> bool {
+        true
+    }
+
     fn rules(&self) -> &'static [&'static Rule] {
         &[check::FORM, check::RECORD_ABSENT, check::PEERS_BELOW_LIMIT]
     }
