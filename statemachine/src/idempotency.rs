@@ -49,7 +49,7 @@ impl Entry {
 
     /// The row that it is stored as: key and value.
     fn row(&self) -> (Vec<u8>, Vec<u8>) {
-        let row = IdempotencyRow {
+        encode(&IdempotencyRow {
             principal: self.principal.0.to_string(),
             idempotency: Idempotency {
                 key: self.key.to_string(),
@@ -57,10 +57,14 @@ impl Entry {
             },
             revision: self.revision,
             expires_ms: self.expires_ms,
-        };
-        let key = rows::idempotency_key(&row.principal, &row.idempotency.key);
-        (key, codec::encode(Format::Idempotency, &row))
+        })
     }
+}
+
+/// Returns a row's key and value.
+fn encode(row: &IdempotencyRow) -> (Vec<u8>, Vec<u8>) {
+    let key = rows::idempotency_key(&row.principal, &row.idempotency.key);
+    (key, codec::encode(Format::Idempotency, row))
 }
 
 /// An entry among those of its principal, in order of key.
@@ -204,7 +208,8 @@ impl Table {
             revision,
             expires_ms,
         };
-        let (key, value) = self.put(row).row();
+        let (key, value) = encode(&row);
+        self.put(row);
         let hash = row_hash(&key, &value);
         updates.push(RowUpdate {
             key,
@@ -253,7 +258,7 @@ impl Table {
         own.get(&Key::new(key)).map(|found| &found.0)
     }
 
-    fn put(&mut self, row: IdempotencyRow) -> Arc<Entry> {
+    fn put(&mut self, row: IdempotencyRow) {
         let principal = match self.by_principal.get_key_value(row.principal.as_str()) {
             Some((known, _)) => known.clone(),
             None => Principal(Arc::new(row.principal.as_str().into())),
@@ -261,8 +266,7 @@ impl Table {
         let entry = Arc::new(Entry::of(principal.clone(), row));
         self.by_expiry.insert(ByExpiry(entry.clone()));
         let own = self.by_principal.entry(principal).or_default();
-        own.insert(ByKey(entry.clone()));
-        entry
+        own.insert(ByKey(entry));
     }
 
     fn remove(&mut self, entry: &Arc<Entry>) -> RowUpdate {

@@ -5,9 +5,10 @@ use std::net::{IpAddr, SocketAddr};
 
 use api_server::ports::AuthFailure;
 use serde::{Deserialize, Serialize};
-use statemachine::{NodeId, Recorded, Refusal, Revision};
+use statemachine::{NodeId, Recorded, Refusal, Revision, target_of};
 
 use super::files::{Last, read_position};
+use super::time::TimeCache;
 
 /// How every record's line begins, so that others need not be parsed to find one.
 const RECORD: &[u8] = br#"{"kind":"record","#;
@@ -92,15 +93,14 @@ fn write(line: &Line<'_>, out: &mut Vec<u8>) {
 }
 
 /// A record, without what each changed record was and became: the trail has that, under the same hash.
-pub(super) fn record(recorded: &Recorded, out: &mut Vec<u8>) {
+pub(super) fn record(recorded: &Recorded, times: &mut TimeCache, out: &mut Vec<u8>) {
     let unit = &recorded.unit;
     let said = api_records::of_unit_without_changes(unit);
-    let time = |time: Option<&_>| time.map(ToString::to_string).unwrap_or_default();
     let line = Line::Record {
         revision: said.revision,
         timeline: &said.timeline,
         hash: recorded.chain.to_string(),
-        at: time(said.proposed_at.as_ref()),
+        at: times.format(unit.stamp.wall_ms),
         mesh_time_ms: said.mesh_time_ms,
         actor: &said.actor,
         action: &said.action,
@@ -115,12 +115,12 @@ pub(super) fn record(recorded: &Recorded, out: &mut Vec<u8>) {
         request_id: &said.request_id,
         transport: &said.transport,
         node: &said.node,
-        received_at: time(said.received_at.as_ref()),
+        received_at: times.format(unit.origin.received_wall_ms),
         changed: unit
             .changes()
             .iter()
             .filter_map(|change| change.key())
-            .map(|(kind, id)| format!("{}/{id}", kind.word()))
+            .map(|(kind, id)| target_of(kind, &id))
             .collect(),
     };
     write(&line, out);

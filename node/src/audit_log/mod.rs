@@ -12,6 +12,7 @@ mod line;
 mod reseed_tests;
 #[cfg(test)]
 mod tests;
+mod time;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -30,6 +31,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use auth_failures::AuthFailures;
 pub use files::{Files, Last};
+use time::TimeCache;
 
 /// Refusals on their way to the files; further ones are counted.
 const REFUSALS_MAX: usize = 1_024;
@@ -283,6 +285,7 @@ impl Writer {
 
 /// Adds records that come one after the other. Answers whether they all do; what does not is read from history.
 fn follow(units: &[Arc<Recorded>], last: &mut Option<Last>, lines: &mut Vec<u8>) -> bool {
+    let mut times = TimeCache::default();
     for recorded in units {
         let position = recorded.unit.position;
         let Some(before) = *last else { return false };
@@ -292,13 +295,13 @@ fn follow(units: &[Arc<Recorded>], last: &mut Option<Last>, lines: &mut Vec<u8>)
         if position.timeline != before.position.timeline || recorded.unit.parent != before.position {
             return false;
         }
-        add(recorded, last, lines);
+        add(recorded, last, &mut times, lines);
     }
     true
 }
 
-fn add(recorded: &Recorded, last: &mut Option<Last>, lines: &mut Vec<u8>) {
-    line::record(recorded, lines);
+fn add(recorded: &Recorded, last: &mut Option<Last>, times: &mut TimeCache, lines: &mut Vec<u8>) {
+    line::record(recorded, times, lines);
     *last = Some(Last {
         position: recorded.unit.position,
         chain: recorded.chain,
@@ -337,8 +340,9 @@ fn catch_up(view: &View, last: &mut Option<Last>, lines: &mut Vec<u8>) -> Result
     let first = after.next().max(oldest);
     let end = Revision(first.0.saturating_add(BATCH as u64 - 1));
     let units = view.units(first..=end, BATCH)?;
+    let mut times = TimeCache::default();
     for recorded in &units {
-        add(recorded, last, lines);
+        add(recorded, last, &mut times, lines);
     }
     Ok(last.is_some_and(|last| last.position.revision < head.revision))
 }

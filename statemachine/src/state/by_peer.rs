@@ -38,7 +38,10 @@ impl ByPeer {
 
     /// Returns a peer's shards, from the one after `after`.
     pub(super) fn of(&self, peer: &PeerId, after: Option<&ShardId>) -> impl Iterator<Item = &ShardId> {
-        let range = (after.cloned().map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+        let range = (
+            after.cloned().map_or(Bound::Unbounded, Bound::Excluded),
+            Bound::Unbounded,
+        );
         self.0.get(peer).map(|shards| shards.range(range)).into_iter().flatten()
     }
 
