@@ -164,13 +164,6 @@ impl ApprovalId {
     }
 }
 
-impl NamespaceId {
-    /// Returns a range bound that sorts before every id. It is not a valid id.
-    pub(crate) fn least() -> Self {
-        Self("".into())
-    }
-}
-
 impl OperationId {
     /// Returns the id of an operation created at a position: unique across timelines, and sorted by revision.
     #[must_use]

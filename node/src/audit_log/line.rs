@@ -5,9 +5,10 @@ use std::net::{IpAddr, SocketAddr};
 
 use api_server::ports::AuthFailure;
 use serde::{Deserialize, Serialize};
-use statemachine::{NodeId, Recorded, Refusal, Revision};
+use statemachine::{NodeId, Recorded, Refusal, Revision, target_of};
 
 use super::files::{LastRecord, read_position};
+use super::time::TimeCache;
 
 /// The prefix of every record line. It lets the reader skip other lines without parsing them.
 const RECORD: &[u8] = br#"{"kind":"record","#;
@@ -93,15 +94,14 @@ fn write(line: &Line<'_>, out: &mut Vec<u8>) {
 
 /// Writes a record without the values before and after each change. The replicated trail has those, under the same
 /// hash.
-pub(super) fn record(recorded: &Recorded, out: &mut Vec<u8>) {
+pub(super) fn record(recorded: &Recorded, times: &mut TimeCache, out: &mut Vec<u8>) {
     let unit = &recorded.unit;
     let audit = api_records::of_unit_without_changes(unit);
-    let time = |time: Option<&_>| time.map(ToString::to_string).unwrap_or_default();
     let line = Line::Record {
         revision: audit.revision,
         timeline: &audit.timeline,
         hash: recorded.chain.to_string(),
-        at: time(audit.proposed_at.as_ref()),
+        at: times.format(unit.stamp.wall_ms),
         mesh_time_ms: audit.mesh_time_ms,
         actor: &audit.actor,
         action: &audit.action,
@@ -116,12 +116,12 @@ pub(super) fn record(recorded: &Recorded, out: &mut Vec<u8>) {
         request_id: &audit.request_id,
         transport: &audit.transport,
         node: &audit.node,
-        received_at: time(audit.received_at.as_ref()),
+        received_at: times.format(unit.origin.received_wall_ms),
         changed: unit
             .changes()
             .iter()
             .filter_map(|change| change.key())
-            .map(|(kind, id)| format!("{}/{id}", kind.word()))
+            .map(|(kind, id)| target_of(kind, &id))
             .collect(),
     };
     write(&line, out);

@@ -11,6 +11,7 @@ mod line;
 mod reseed_tests;
 #[cfg(test)]
 mod tests;
+mod time;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -29,6 +30,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use auth_failures::AuthFailures;
 pub use files::{Files, LastRecord};
+use time::TimeCache;
 
 /// Maximum number of queued refusals. Further ones are only counted.
 const REFUSALS_MAX: usize = 1_024;
@@ -280,6 +282,7 @@ impl Writer {
 
 /// Appends consecutive records. Returns false at the first gap or timeline change; the caller then reads from history.
 fn follow(units: &[Arc<Recorded>], last: &mut Option<LastRecord>, lines: &mut Vec<u8>) -> bool {
+    let mut times = TimeCache::default();
     for recorded in units {
         let position = recorded.unit.position;
         let Some(before) = *last else { return false };
@@ -289,13 +292,13 @@ fn follow(units: &[Arc<Recorded>], last: &mut Option<LastRecord>, lines: &mut Ve
         if position.timeline != before.position.timeline || recorded.unit.parent != before.position {
             return false;
         }
-        add(recorded, last, lines);
+        add(recorded, last, &mut times, lines);
     }
     true
 }
 
-fn add(recorded: &Recorded, last: &mut Option<LastRecord>, lines: &mut Vec<u8>) {
-    line::record(recorded, lines);
+fn add(recorded: &Recorded, last: &mut Option<LastRecord>, times: &mut TimeCache, lines: &mut Vec<u8>) {
+    line::record(recorded, times, lines);
     *last = Some(LastRecord {
         position: recorded.unit.position,
         chain: recorded.chain,
@@ -334,8 +337,9 @@ fn catch_up(view: &View, last: &mut Option<LastRecord>, lines: &mut Vec<u8>) -> 
     let first = after.next().max(oldest);
     let end = Revision(first.0.saturating_add(BATCH as u64 - 1));
     let units = view.units(first..=end, BATCH)?;
+    let mut times = TimeCache::default();
     for recorded in &units {
-        add(recorded, last, lines);
+        add(recorded, last, &mut times, lines);
     }
     Ok(last.is_some_and(|last| last.position.revision < head.revision))
 }
