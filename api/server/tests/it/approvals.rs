@@ -210,7 +210,7 @@ async fn request_is_stale_after_its_target_changes() {
         refused["detail"].as_str().unwrap().contains("peer/p1 has changed"),
         "{refused}"
     );
-    assert!(refused["hint"].as_str().unwrap().contains("ask again"), "{refused}");
+    assert!(refused["hint"].as_str().unwrap().contains("run the same command again"), "{refused}");
     let path = format!("/meshkit/approvals/{}", taken["id"].as_str().unwrap());
     let shown = world.call(READ, "GET", &path, None).await.expect(200);
     assert!(shown["staleBecause"].as_str().unwrap().contains("peer/p1"), "{shown}");

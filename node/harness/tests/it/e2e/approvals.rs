@@ -372,7 +372,7 @@ fn approval_runbook_works() {
         .find(|item| item.name == "approvals.peers.drain")
         .unwrap();
     assert_eq!(rule.choice, "admin", "the rule stays until the change is approved");
-    let trail = play("admin", "Who did what");
+    let trail = play("admin", "Audit");
     assert!(
         trail.contains("dev-admin-2") && trail.contains("dev-operator"),
         "{trail}"
