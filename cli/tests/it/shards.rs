@@ -94,7 +94,7 @@ pub fn shards() -> Vec<Shard> {
             to: "p2".into(),
             step: r#move::Step::Stopping.into(),
             hand_off: HandOff::Exclusive.into(),
-            cause: r#move::Cause::RecordedRequest.into(),
+            cause: r#move::Cause::Asked.into(),
             operation: String::new(),
             actor: "alice".into(),
         }),

@@ -360,7 +360,7 @@ async fn idle_loop_backs_off_under_load_and_reacts_at_once_after_it() {
     tokio::spawn(run(
         Observer(passes.clone()),
         fixture.node.clone(),
-        Board::default(),
+        StatusBoard::default(),
         stop,
     ));
     let spec = fixture.mesh().peer(&peer(0)).unwrap().spec.clone();

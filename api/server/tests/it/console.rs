@@ -4,14 +4,14 @@ use std::io::Read as _;
 
 use flate2::read::GzDecoder;
 
-use crate::world::{Answer, World};
+use crate::world::{TestResponse, World};
 
 const PAGE: &[u8] = include_bytes!("../../../../console/dist/index.html");
 const SCRIPT: &[u8] = include_bytes!("../../../../console/dist/console.js");
 const SCRIPT_PATH: &str = "/console/assets/console.js";
 
 /// Sends a request without a credential.
-async fn send(world: &World, verb: &str, path: &str, headers: &[(&str, &str)]) -> Answer {
+async fn send(world: &World, verb: &str, path: &str, headers: &[(&str, &str)]) -> TestResponse {
     let mut request = http::Request::builder().method(verb).uri(path).header("host", "api");
     for (name, value) in headers {
         request = request.header(*name, *value);
