@@ -21,7 +21,8 @@ impl Api {
     /// How the peers are, as far as this node can tell.
     pub(super) fn census(&self, mesh: &MeshState) -> Census {
         let leads = self.core.handle.status().is_leader() && !self.core.is_standby();
-        Census::of(mesh).heard(leads, self.core.presence.mass_silence())
+        let census = self.peer_counts.get(mesh).census;
+        census.heard(leads, self.core.presence.mass_silence())
     }
 
     /// What the cluster agreed on, what only this node knows yet, and what is wrong with the mesh as a whole.

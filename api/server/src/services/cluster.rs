@@ -135,7 +135,7 @@ impl Api {
         let status = self.core.handle.status();
         let view = self.core.handle.view();
         let mesh = &view.state().mesh;
-        let peers = mesh.peers_by_status();
+        let peers = self.peer_counts.get(mesh).by_status;
         let census = self.census(mesh);
         let expiry = self.core.facts.nearest_certificate_expiry();
         let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);

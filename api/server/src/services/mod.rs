@@ -21,6 +21,7 @@ mod members;
 mod namespaces;
 mod node;
 mod operations;
+mod peer_counts;
 mod peers;
 mod presence;
 pub(crate) mod rebalance;
@@ -52,6 +53,7 @@ pub(crate) struct Api {
     core: Arc<Core>,
     /// Pages of shards as they were sent.
     pages: shards::PageCache,
+    peer_counts: peer_counts::PeerCountCache,
     /// Reports of this node that are being put together: each reads the disk.
     reports: Arc<Semaphore>,
     /// Simulations and reshapings that are being computed: each keeps a processor busy.
@@ -92,6 +94,7 @@ impl Api {
     pub(crate) fn new(core: Arc<Core>) -> Self {
         Self {
             pages: shards::PageCache::new(core.config.limits.kept_pages_bytes_max),
+            peer_counts: peer_counts::PeerCountCache::default(),
             core,
             reports: Arc::new(Semaphore::new(node::REPORTS_AT_ONCE)),
             simulations: Arc::new(Semaphore::new(SIMULATIONS_AT_ONCE)),

@@ -1,10 +1,10 @@
-//! The files of the web console. `console/tests` uses them in a browser.
+//! The files of the web console, and the status that it polls. `console/tests` uses both in a browser.
 
 use std::io::Read as _;
 
 use flate2::read::GzDecoder;
 
-use crate::world::{Answer, World};
+use crate::world::{Answer, OPERATE, READ, World};
 
 const PAGE: &[u8] = include_bytes!("../../../../console/dist/index.html");
 const SCRIPT: &[u8] = include_bytes!("../../../../console/dist/console.js");
@@ -79,4 +79,22 @@ async fn assets_are_revalidated_by_their_own_etag() {
     assert_eq!((again.status.as_u16(), again.body.len()), (304, 0));
     let other = send(&world, "GET", "/console/assets/console.css", &condition).await;
     assert_eq!(other.status, 200);
+}
+
+#[tokio::test]
+async fn polled_status_counts_peers_anew_after_each_change() {
+    let world = World::one().await;
+    let expect_counts = async |cordoned: u64, unknown: u64| {
+        for _ in 0..2 {
+            let status = world.call(READ, "GET", "/meshkit/status", None).await.expect(200);
+            assert_eq!(status["peers"]["cordoned"], cordoned);
+            assert_eq!(status["peersByHealth"]["unknown"], unknown);
+        }
+    };
+    expect_counts(0, 0).await;
+    world.register("p1").await;
+    expect_counts(0, 1).await;
+    let cordoned = world.call(OPERATE, "POST", "/meshkit/peers/p1:cordon", None).await;
+    cordoned.expect(200);
+    expect_counts(1, 1).await;
 }
