@@ -57,8 +57,8 @@ check)
     tsc
     check_bundle
     ;;
-test) playwright test --project tests "${@:2}" ;;
-bench) playwright test --project bench ;;
+test) playwright test --project=tests "${@:2}" ;;
+bench) playwright test --project=bench ;;
 *)
     echo "console: expected build, check, test or bench" >&2
     exit 2

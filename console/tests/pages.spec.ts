@@ -124,4 +124,12 @@ test("a planned failover needs the cluster's name, and the page keeps working at
   await expect(liveIndicator(page)).toHaveText("Live");
   await submit(await openAction(page, "Cordon"));
   await expect(button(page, "Uncordon")).toBeVisible();
+
+  await test.step("the new active region dies, and the page names the next step", async () => {
+    await page.getByRole("link", { name: "Replication" }).click();
+    mesh().kill(1);
+    await expect(page.getByText("Writes have stopped")).toBeVisible({ timeout: 30_000 });
+    await expect(page.getByRole("main")).toContainText("mesh clusters promote dev-1 --emergency");
+    await inspect(page, "region-down", "desktop-light");
+  });
 });

@@ -58,13 +58,13 @@ export function Banners() {
             Not live since <Time at={current.since} />
           </strong>
           <span>
-            <Message text={current.why} />. The page keeps trying, and shows what it last knew.
+            <Message text={sentence(current.why)} />. The page keeps trying, and shows what it last knew.
           </span>
           <OtherNodes nodes={nodes} />
         </Notice>
       )}
-      {status && <Outage status={status} />}
-      {status?.role && status.role !== "active" && (
+      {status && <Outage status={status} nodes={current.state === "broken" ? [] : nodes} />}
+      {status?.role && status.role !== "active" && !status.unhealthyReason && (
         <Notice tone="quiet">
           This node belongs to {status.cluster}, which is {status.role}.
           {status.activeCluster && ` The active cluster is ${status.activeCluster}.`}
@@ -74,18 +74,25 @@ export function Banners() {
   );
 }
 
-function Outage({ status }: { status: Status }) {
+interface KnownNode {
+  cluster: string;
+  api: string;
+}
+
+/** If this node is only cut off, the others are ahead of it. */
+function Outage({ status, nodes }: { status: Status; nodes: KnownNode[] }) {
   if (status.quorum && !status.unhealthyReason) return null;
   return (
     <Notice tone="bad" role="alert">
-      <strong>{status.quorum ? "The mesh takes no writes" : `No quorum in ${status.cluster}`}</strong>
+      <strong>{status.quorum ? "Writes have stopped" : `No quorum in ${status.cluster}`}</strong>
       {status.unhealthyReason && <Message text={sentence(status.unhealthyReason)} />}
       {status.unhealthyHint && <Message text={sentence(status.unhealthyHint)} />}
+      <OtherNodes nodes={nodes} />
     </Notice>
   );
 }
 
-function OtherNodes({ nodes }: { nodes: { cluster: string; api: string }[] }) {
+function OtherNodes({ nodes }: { nodes: KnownNode[] }) {
   const { pathname, search } = useStore(address);
   const known = nodes
     .filter(({ api }) => api.startsWith("https://") && URL.canParse(api))

@@ -45,7 +45,7 @@ export function OverviewPage() {
             )}
             {replication.data && (
               <Section title="Clusters" aside={<a href={href(["replication"])}>Replication</a>}>
-                <ClusterTable clusters={replication.data.clusters} />
+                <ClusterTable status={replication.data} />
               </Section>
             )}
             <Nodes status={status} />
@@ -165,7 +165,7 @@ function Nodes({ status }: { status: Status }) {
         rowKey={(node) => node.id}
         columns={{
           Node: (node) => `Node ${node.id}`,
-          Role: (node) => <Badge value={node.role} />,
+          Role: ({ role }) => <Badge value={role === "LEADER" && !status.quorum ? "last known leader" : role} />,
           Address: (node) => node.api.replace("https://", ""),
           Lag: ({ lagEntries }) => lagEntries !== undefined && `${number(lagEntries)} entries`,
           "Last contact": ({ lastContactMs }) => lastContactMs !== undefined && `${duration(lastContactMs / 1000)} ago`,
@@ -175,7 +175,7 @@ function Nodes({ status }: { status: Status }) {
       />
       <Facts
         of={{
-          Leader: status.leader ? `Node ${status.leader.id}` : "None",
+          Leader: status.leader && status.quorum ? `Node ${status.leader.id}` : "None",
           Term: status.term,
           Revision: status.revision,
           Epoch: status.epoch,

@@ -14,22 +14,24 @@ const LAG_POLL_MS = 2000;
 
 type Cluster = Schema<"ReplicationStatus.Cluster">;
 
-function lagOf({ role, lagSeconds, lagRevisions, lagIsBound }: Cluster): string {
+/** Without contact, the active cluster knows an upper bound of the lag, and any other a lower bound. */
+function lagOf({ role, lagSeconds, lagRevisions, lagIsBound }: Cluster, isSeenByActive: boolean): string {
   if (role === "active") return "";
-  return `${duration(lagSeconds)}, ${count(lagRevisions, "revision")}${lagIsBound ? " (a bound: no contact)" : ""}`;
+  const bound = isSeenByActive ? "at most " : "at least ";
+  return `${lagIsBound ? bound : ""}${duration(lagSeconds)}, ${count(lagRevisions, "revision")}`;
 }
 
-export function ClusterTable({ clusters, hasActions }: { clusters: Cluster[]; hasActions?: boolean }) {
+export function ClusterTable({ status, hasActions }: { status: Schema<"ReplicationStatus">; hasActions?: boolean }) {
   return (
     <Table
-      rows={clusters}
+      rows={status.clusters}
       rowKey={(cluster) => cluster.id}
       columns={{
         Cluster: (cluster) => cluster.id,
         Role: (cluster) => <Badge value={cluster.role} />,
         Link: (cluster) => cluster.link && <Badge value={cluster.link} />,
         Region: (cluster) => cluster.region,
-        Lag: lagOf,
+        Lag: (cluster) => lagOf(cluster, status.answeredBy === status.active),
         "Last contact": (cluster) => hasActions && <Time at={cluster.lastContact} />,
         "Can take over": ({ role, canTakeOver, why }) =>
           role !== "active" && <Message text={[canTakeOver ? "yes" : "no", why].filter(Boolean).join(", ")} />,
@@ -72,7 +74,7 @@ function Body({ status }: { status: Schema<"ReplicationStatus"> }) {
         </Notice>
       )}
       <Section title="Clusters">
-        <ClusterTable clusters={clusters} hasActions />
+        <ClusterTable status={status} hasActions />
         <small>
           {clusters.length > 1 ? (
             <Message text="If the active cluster is down, begin with `mesh clusters promote ID --emergency --dry-run`." />

@@ -2,6 +2,7 @@
 
 import { useMemo, useState } from "preact/hooks";
 import { useParam } from "../state/router";
+import { Store, useStore } from "../state/store";
 import { count, number } from "../ui/format";
 import { Loaded, Notice, Section } from "../ui/layout";
 import { type Holder, MARKED_MAX, type Placement, usePlacement } from "./shard-map-data";
@@ -12,6 +13,10 @@ const NOTABLE_TILES = 12;
 const TILE_SQUARES_MAX = 120;
 const SHADES = 3;
 
+const phone = matchMedia("(width < 760px)");
+const narrow = new Store(phone.matches);
+phone.addEventListener("change", () => narrow.set(phone.matches));
+
 /** Draws one square per entry of `classes`, as one path per class. */
 function Squares({ classes, columns, rows }: { classes: string[]; columns: number; rows: number }) {
   const paths = useMemo(() => {
@@ -20,7 +25,8 @@ function Squares({ classes, columns, rows }: { classes: string[]; columns: numbe
       const square = `M${index % columns} ${Math.floor(index / columns)}h.8v.8h-.8z`;
       byClass.set(name, (byClass.get(name) ?? "") + square);
     });
-    return [...byClass];
+    // Exceptions are drawn last, on top.
+    return [...byClass].sort(([a], [b]) => Number(b.startsWith("good")) - Number(a.startsWith("good")));
   }, [classes, columns]);
   return (
     <svg class="squares" viewBox={`0 0 ${columns} ${rows}`} aria-hidden="true">
@@ -75,6 +81,7 @@ function Tiles({ holders, most }: { holders: Holder[]; most: number }) {
           <button
             key={holder.peer}
             type="button"
+            class={troubleOf(holder)}
             aria-pressed={holder.peer === owner}
             onClick={() => setOwner(holder.peer === owner ? "" : holder.peer)}
           >
@@ -93,7 +100,7 @@ function Tiles({ holders, most }: { holders: Holder[]; most: number }) {
 function PeerSquares({ holders, most }: { holders: Holder[]; most: number }) {
   const [owner, setOwner] = useParam("owner");
   const [pointed, setPointed] = useState("");
-  const isNarrow = innerWidth < 760;
+  const isNarrow = useStore(narrow);
   const columns = Math.max(isNarrow ? 20 : 60, Math.ceil(Math.sqrt(holders.length * (isNarrow ? 1 : 4))));
   const classes = useMemo(
     () => holders.map((holder) => troubleOf(holder) ?? `good shade-${Math.ceil((SHADES * holder.owned) / most)}`),

@@ -48,7 +48,8 @@ function watch(): () => void {
   };
   const broke = (why: string) => {
     stop();
-    connection.set({ state: "broken", since: heardAt.toISOString(), why });
+    const isReported = connection.value.state === "broken" && connection.value.why === why;
+    if (!isReported) connection.set({ state: "broken", since: heardAt.toISOString(), why });
     timer = window.setTimeout(open, RECONNECT_MS);
   };
   const expectMessage = () => {
