@@ -54,10 +54,11 @@ export function NamespacePage({ id }: { id: string }) {
       badges={query.data && <Badge value={query.data.phase} />}
       actions={query.data && <ActionButtons actions={[createPlan(id)]} />}
     >
+      {/* The map takes longest to load, so it does not wait for the namespace. */}
+      {(query.data || !query.error) && <ShardMap namespace={id} />}
       <Loaded query={query}>
         {(namespace) => (
           <>
-            <ShardMap namespace={id} />
             <Section title="Shards">
               <FilteredShards namespace={id} />
             </Section>
