@@ -2,6 +2,7 @@
 
 import { useMemo, useState } from "preact/hooks";
 import { useParam } from "../state/router";
+import { Store, useStore } from "../state/store";
 import { count, number } from "../ui/format";
 import { Loaded, Notice, Section } from "../ui/layout";
 import { type Holder, MARKED_MAX, type Placement, usePlacement } from "./shard-map-data";
@@ -12,16 +13,33 @@ const NOTABLE_TILES = 12;
 const TILE_SQUARES_MAX = 120;
 const SHADES = 3;
 
-/** Draws one square per entry of `classes`, as one path per class. */
+const phone = matchMedia("(width < 760px)");
+const narrow = new Store(phone.matches);
+phone.addEventListener("change", () => narrow.set(phone.matches));
+
+/** Returns one path per class. Thousands of squares are slow to paint, so healthy ones are runs that a grid cuts apart. */
+function pathsOf(classes: string[], columns: number, rows: number): [string, string][] {
+  const healthy = new Map<string, string>();
+  const exceptions = new Map<string, string>();
+  let length = 1;
+  classes.forEach((name, index) => {
+    const paths = name.startsWith("good") ? healthy : exceptions;
+    const end = (index % columns) + 1;
+    if (paths === healthy && end < columns && classes[index + 1] === name) {
+      length++;
+      return;
+    }
+    const run = `M${end - length} ${Math.floor(index / columns)}h${length - 0.2}v.8H${end - length}z`;
+    paths.set(name, (paths.get(name) ?? "") + run);
+    length = 1;
+  });
+  const grid = Array.from({ length: columns }, (_, column) => `M${column + 0.8} 0h.2V${rows}h-.2z`).join("");
+  return [...healthy, ["grid", grid], ...exceptions];
+}
+
+/** Draws one square per entry of `classes`. */
 function Squares({ classes, columns, rows }: { classes: string[]; columns: number; rows: number }) {
-  const paths = useMemo(() => {
-    const byClass = new Map<string, string>();
-    classes.forEach((name, index) => {
-      const square = `M${index % columns} ${Math.floor(index / columns)}h.8v.8h-.8z`;
-      byClass.set(name, (byClass.get(name) ?? "") + square);
-    });
-    return [...byClass];
-  }, [classes, columns]);
+  const paths = useMemo(() => pathsOf(classes, columns, rows), [classes, columns, rows]);
   return (
     <svg class="squares" viewBox={`0 0 ${columns} ${rows}`} aria-hidden="true">
       {paths.map(([name, path]) => (
@@ -75,6 +93,7 @@ function Tiles({ holders, most }: { holders: Holder[]; most: number }) {
           <button
             key={holder.peer}
             type="button"
+            class={troubleOf(holder)}
             aria-pressed={holder.peer === owner}
             onClick={() => setOwner(holder.peer === owner ? "" : holder.peer)}
           >
@@ -93,7 +112,7 @@ function Tiles({ holders, most }: { holders: Holder[]; most: number }) {
 function PeerSquares({ holders, most }: { holders: Holder[]; most: number }) {
   const [owner, setOwner] = useParam("owner");
   const [pointed, setPointed] = useState("");
-  const isNarrow = innerWidth < 760;
+  const isNarrow = useStore(narrow);
   const columns = Math.max(isNarrow ? 20 : 60, Math.ceil(Math.sqrt(holders.length * (isNarrow ? 1 : 4))));
   const classes = useMemo(
     () => holders.map((holder) => troubleOf(holder) ?? `good shade-${Math.ceil((SHADES * holder.owned) / most)}`),

@@ -21,7 +21,8 @@ impl Api {
     /// Counts the peers by health, as far as this node knows.
     pub(super) fn census(&self, mesh: &MeshState) -> Census {
         let leads = self.core.handle.status().is_leader() && !self.core.is_standby();
-        Census::of(mesh).heard(leads, self.core.presence.mass_silence())
+        let census = self.peer_counts.get(mesh).census;
+        census.heard(leads, self.core.presence.mass_silence())
     }
 
     /// Returns the replicated alarms, this node's alarms that are not replicated yet, and mesh-wide alarms.
