@@ -138,6 +138,10 @@ impl Options {
         let mut options = rocksdb::Options::default();
         options.set_block_based_table_factory(&blocks);
         options.set_compression_type(DBCompressionType::None);
+        // A flush spans the whole key range, so compacting level 0 rewrites all of the next level. With the default of
+        // 256 MiB for that level, the cost of each write would grow with the table.
+        options.set_max_bytes_for_level_base(2 * self.memtable_bytes as u64);
+        options.set_target_file_size_base(self.memtable_bytes as u64 / 2);
         options.set_write_buffer_size(match table {
             Table::LogMeta | Table::StateMeta => 4 * MIB,
             Table::Log | Table::Records | Table::History | Table::Index | Table::Cluster => self.memtable_bytes,
