@@ -97,7 +97,7 @@ impl Shared {
         let on_disk = match self.verify_blocks(pace).and_then(|()| self.scrub_rows(pace)) {
             Ok(RecountOutcome::All(revision)) => revision,
             Ok(RecountOutcome::Stopped) => return Ok(None),
-            Err(ScrubError::RecountOutcome(mismatch)) => return Err(mismatch),
+            Err(ScrubError::Mismatch(mismatch)) => return Err(mismatch),
             // The scrub reports only corruption. An unreadable disk makes apply fail anyway.
             Err(ScrubError::Read(error @ EngineError::Corrupt { .. })) => return Err(Mismatch(error.to_string())),
             Err(ScrubError::Read(error)) => {
@@ -148,11 +148,9 @@ impl Shared {
                 None => Current::decode(&sealed)
                     .map_err(ScrubError::Read)
                     .map(|row| current = Some(row)),
-                Some(name) => value(table, &key, &sealed).map_err(ScrubError::Read).and_then(|bytes| {
-                    tally
-                        .row(name, &bare_key(&key), &bytes)
-                        .map_err(ScrubError::RecountOutcome)
-                }),
+                Some(name) => value(table, &key, &sealed)
+                    .map_err(ScrubError::Read)
+                    .and_then(|bytes| tally.row(name, &bare_key(&key), &bytes).map_err(ScrubError::Mismatch)),
             };
             match counted {
                 Ok(()) => ControlFlow::Continue(()),
@@ -173,7 +171,7 @@ impl Shared {
         outcome?;
         let head = current.map(|current| current.head).unwrap_or_default();
         let finished = tally.finish(&head, &self.publisher.view().state().cluster);
-        finished.map(RecountOutcome::All).map_err(ScrubError::RecountOutcome)
+        finished.map(RecountOutcome::All).map_err(ScrubError::Mismatch)
     }
 }
 
@@ -184,7 +182,7 @@ enum RecountOutcome {
 
 enum ScrubError {
     Read(EngineError),
-    RecountOutcome(Mismatch),
+    Mismatch(Mismatch),
 }
 
 fn state_table(table: Table) -> Option<StateTable> {
