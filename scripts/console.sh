@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # Builds, checks, tests and measures the web console in console/. Needs Node.js 20 or later.
 #
-#   scripts/console.sh build [DIR]    formats the sources, and bundles them into DIR (console/dist, which nodes embed)
-#   scripts/console.sh check          checks format, lints and types, and fails if console/dist is out of date
-#   scripts/console.sh test [ARG...]  runs the browser tests; the arguments go to Playwright
-#   scripts/console.sh bench          measures the figures of docs/console.md
+#   - scripts/console.sh build [DIR]    formats the sources, and bundles them into DIR (console/dist, which nodes embed)
+#   - scripts/console.sh check          checks format, lints and types, and fails if console/dist is out of date
+#   - scripts/console.sh test [ARG...]  runs the browser tests; the arguments go to Playwright
+#   - scripts/console.sh bench          measures the figures of docs/console.md
 #
 # test and bench need /usr/bin/chromium, and the built programs in MESHKIT_BIN (target/release).
 set -euo pipefail

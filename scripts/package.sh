@@ -21,8 +21,8 @@ fail() {
 build_programs() {
     # shellcheck source=scripts/setup.sh
     . "$root/scripts/setup.sh"
-    cargo_build --profile dist -p meshkit-node -p meshkit-cli
-    programs=$TARGET_DIR/dist
+    "$root/scripts/dist.sh"
+    programs=$TARGET_DIR/dist-pgo
 }
 
 # Lays out the files that go under /usr (Debian package) or /usr/local (tarball).
