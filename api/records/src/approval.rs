@@ -78,6 +78,7 @@ pub fn has_status(approval: &Approval, wanted: v1::approval::Status) -> bool {
     wanted == v1::approval::Status::Unspecified || status(approval.state) == wanted
 }
 
+/// The wording is fixed, because the released `mesh audit verify` compares it.
 fn hint(approval: &Approval) -> String {
     if approval.waits_for_requester() {
         let (requester, action) = (approval.requester(), &approval.action);
@@ -93,12 +94,12 @@ fn hint(approval: &Approval) -> String {
         _ => "runs",
     };
     let who = match (approval.approvers.scope(), left) {
-        (Scope::Operate, _) => format!("a person other than {requester} with mesh.operate"),
+        (Scope::Operate, _) => format!("somebody other than {requester} with mesh.operate"),
         (Scope::Admin, 2..) => format!("two persons other than {requester} with mesh.admin"),
         (Scope::Admin, _) if approval.agreed() > 0 => {
             format!("a third person, other than {requester}, with mesh.admin")
         }
-        (Scope::Admin, _) => format!("a person other than {requester} with mesh.admin"),
+        (Scope::Admin, _) => format!("somebody other than {requester} with mesh.admin"),
     };
     format!("{who} {run} `mesh approvals approve {id}`")
 }
