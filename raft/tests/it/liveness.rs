@@ -180,6 +180,17 @@ async fn leader_without_majority_steps_down_and_reports_reason() {
     let world = World::start_on(network.clone(), 3, config).await;
     let leader = world.leader().await;
     let others = world.followers(&leader);
+    // Followers report no state until they have applied the first revision, and a leader stays for nodes that it rebuilds.
+    until("the followers to report their state", || {
+        let status = leader.status();
+        let is_known = |member: &meshkit_raft::Member| member.node == status.node || member.round_trip.is_some();
+        status.applied_index == status.last_log_index
+            && status
+                .members
+                .iter()
+                .all(|member| is_known(member) && member.rebuild.is_none())
+    })
+    .await;
     for other in &others {
         network.part(leader.node().0, other.node().0);
     }

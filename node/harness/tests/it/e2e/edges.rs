@@ -58,7 +58,7 @@ fn removal_right_after_a_voter_dies_keeps_the_quorum() {
 
     // The dead voter can be removed, and the remaining two serve.
     let done = remove(&mesh, others[0], &[]).ok().unwrap();
-    assert!(done.stdout.contains("2 vote"), "{done:?}");
+    assert!(done.stdout.contains("2 voting"), "{done:?}");
     mesh.forget(others[0]).unwrap();
     register(&mesh, &unique("by-two"));
 
