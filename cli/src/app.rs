@@ -178,7 +178,7 @@ impl<'a> App<'a> {
     /// Prints the downgrade note if standard error is a terminal.
     pub fn tell_downgrades(&mut self) {
         if let Some(note) = self.downgrades() {
-            self.tell(&note);
+            self.note_if_terminal(&note);
         }
     }
 
@@ -235,7 +235,7 @@ impl<'a> App<'a> {
     }
 
     /// Writes a line to standard error if it is a terminal.
-    pub fn tell(&mut self, text: &str) {
+    pub fn note_if_terminal(&mut self, text: &str) {
         if self.streams.err_is_terminal {
             self.streams.note(&clean(text));
         }

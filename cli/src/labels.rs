@@ -40,7 +40,7 @@ pub fn tell_selectors(app: &mut App<'_>, labels: &BTreeMap<String, String>) {
         let quoted = quote(value);
         if quoted != *value {
             let selector = shell_word(&format!("{key}={quoted}"));
-            app.tell(&format!(
+            app.note_if_terminal(&format!(
                 "the value of label {key} is {quoted}; select it with -l {selector}"
             ));
         }

@@ -165,7 +165,7 @@ pub fn after_preview(app: &mut App<'_>, meta: &Meta) -> Result<(), Failure> {
         ))?;
     }
     if let Some(revision) = meta.revision {
-        app.tell(&format!(
+        app.note_if_terminal(&format!(
             "to commit exactly this, repeat without --dry-run and with --if-revision {revision}"
         ));
     }

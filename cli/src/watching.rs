@@ -162,7 +162,7 @@ where
             }
             Event::Interrupted { why, anew } => {
                 let how = if anew { "; restarting from a snapshot" } else { "" };
-                app.tell(&format!("watch interrupted, reconnecting{how}: {why}"));
+                app.note_if_terminal(&format!("watch interrupted, reconnecting{how}: {why}"));
             }
         }
         if !watch.token().is_empty() {

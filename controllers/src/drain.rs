@@ -22,7 +22,7 @@ const IDLE_BACKOFF: Duration = Duration::from_millis(500);
 /// Finishes the active step of each running drain whose peer holds nothing, and records what the others wait for. Also
 /// starts the next drains of mass drains, and expires operations at their deadline.
 pub(crate) struct Drain {
-    settle: Duration,
+    settle_time: Duration,
     pace: Pace,
     /// The last observation of each operation. Lost on a leader change, which only makes the new leader wait again.
     seen: BTreeMap<OperationId, Observation>,
@@ -37,9 +37,9 @@ struct Observation {
 }
 
 impl Drain {
-    pub fn new(settle: Duration) -> Self {
+    pub fn new(settle_time: Duration) -> Self {
         Self {
-            settle,
+            settle_time,
             pace: Pace::new(),
             seen: BTreeMap::new(),
         }
@@ -119,16 +119,16 @@ impl Drain {
             return;
         };
         let forced = operation.terms.forced;
-        let is_ready = forced || mesh.seats(peer) == 0;
-        let (settle, now) = (self.settle, due.now);
+        let is_ready = forced || mesh.shards_assigned(peer) == 0;
+        let (settle_time, now) = (self.settle_time, due.now);
         let since = self.since(operation, is_ready, now);
         let wait = match (forced, is_ready) {
             (true, _) => Duration::ZERO,
-            (false, true) => (*since + settle).saturating_duration_since(now),
+            (false, true) => (*since + settle_time).saturating_duration_since(now),
             (false, false) if now.saturating_duration_since(*since) < NOTED_AFTER => return,
             (false, false) => {
                 *since = now;
-                if drain::noted(mesh, operation).is_none() {
+                if drain::progress_update(mesh, operation).is_none() {
                     return;
                 }
                 Duration::ZERO
@@ -266,7 +266,7 @@ mod tests {
         });
         let copies = elsewhere.collect();
         assert!(world.run(PlaceCopies { copies }.into()));
-        assert_eq!(world.mesh().seats(&peer(1)), 0);
+        assert_eq!(world.mesh().shards_assigned(&peer(1)), 0);
         let now = began + Duration::from_secs(60);
         assert_eq!(pass(&mut drain, &mut world, now), 0, "the settle time must pass first");
         assert_eq!(pass(&mut drain, &mut world, now + SETTLE), 1);

@@ -88,7 +88,7 @@ pub struct Running {
 #[derive(Clone)]
 struct SharedState {
     last_checkup: LastCheckup,
-    hearing: HeartbeatTracker,
+    heartbeats: HeartbeatTracker,
     rebalancer: RebalancerHandle,
 }
 
@@ -107,8 +107,8 @@ impl Running {
 
     /// Returns a shared handle to the peer heartbeats that this node receives as leader.
     #[must_use]
-    pub fn hearing(&self) -> HeartbeatTracker {
-        self.shared.hearing.clone()
+    pub fn heartbeats(&self) -> HeartbeatTracker {
+        self.shared.heartbeats.clone()
     }
 
     /// Returns access to the rebalancer and its load estimates.
@@ -155,16 +155,16 @@ pub fn start(handle: Handle, config: Config) -> Running {
         handle,
         clock: config.clock.clone(),
     };
-    let hearing = HeartbeatTracker::default();
+    let heartbeats = HeartbeatTracker::default();
     let tracker = LoadTracker::new(
         node.handle.clone(),
-        hearing.clone(),
+        heartbeats.clone(),
         config.scorers.clone(),
         config.threads,
     );
     let shared = SharedState {
         last_checkup: LastCheckup::default(),
-        hearing,
+        heartbeats,
         rebalancer: RebalancerHandle::new(node.clone(), config.threads, tracker),
     };
     let driver = tokio::spawn(drive(node, config, board.clone(), shared.clone(), stop.clone()));
@@ -266,7 +266,7 @@ fn start_cluster_loops(group: &mut Group, config: &Config, shared: &SharedState)
 fn start_mesh_loops(group: &mut Group, config: &Config, shared: &SharedState) {
     let tracker = shared.rebalancer.tracker();
     group.spawn(Drain::new(config.drain_settle));
-    group.spawn(Presence::new(shared.hearing.clone()));
+    group.spawn(Presence::new(shared.heartbeats.clone()));
     group.spawn(Namespaces::new(config.threads, tracker.clone()));
     group.spawn(Shards::new(config.threads, tracker.clone()));
     group.spawn(Rebalancer::new(shared.rebalancer.clone()));

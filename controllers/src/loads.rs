@@ -35,7 +35,7 @@ pub struct CurrentLoads {
 #[derive(Clone)]
 pub struct LoadTracker {
     handle: Handle,
-    hearing: HeartbeatTracker,
+    heartbeats: HeartbeatTracker,
     scorers: Arc<Scorers>,
     threads: Threads,
     term: Arc<Mutex<Arc<TermState>>>,
@@ -51,10 +51,10 @@ struct TermState {
 impl LoadTracker {
     /// Creates a tracker without estimates.
     #[must_use]
-    pub fn new(handle: Handle, hearing: HeartbeatTracker, scorers: Scorers, threads: Threads) -> Self {
+    pub fn new(handle: Handle, heartbeats: HeartbeatTracker, scorers: Scorers, threads: Threads) -> Self {
         Self {
             handle,
-            hearing,
+            heartbeats,
             scorers: Arc::new(scorers),
             threads,
             term: Arc::default(),
@@ -69,7 +69,7 @@ impl LoadTracker {
         let term = self.term();
         let mut estimator = Arc::clone(&term.estimator).lock_owned().await;
         // Reports first: none may describe a later state than the view.
-        let reports = self.hearing.reports().unwrap_or_default();
+        let reports = self.heartbeats.reports().unwrap_or_default();
         let (view, now_ms) = (self.handle.view(), self.handle.mesh_time_ms()?);
         let scorers = Arc::clone(&self.scorers);
         let observe = move || {
@@ -117,8 +117,8 @@ impl LoadTracker {
         &self.scorers
     }
 
-    pub(crate) fn hearing(&self) -> &HeartbeatTracker {
-        &self.hearing
+    pub(crate) fn heartbeats(&self) -> &HeartbeatTracker {
+        &self.heartbeats
     }
 
     /// Drops the estimates at the end of a leadership.

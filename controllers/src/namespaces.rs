@@ -77,7 +77,7 @@ impl Controller for Namespaces {
         let mut running = running(&view.state().mesh);
         let now_ms = node.handle.mesh_time_ms()?;
         // Runs even when idle, so that the outcome of an old move does not count against its target later.
-        self.avoid.look(&view.state().mesh, now_ms);
+        self.avoid.update_backoffs(&view.state().mesh, now_ms);
         if running.is_empty() {
             return Ok(Pass::Idle);
         }
@@ -436,7 +436,7 @@ mod tests {
         let id = refused[0].0.clone();
         begin(&mut world, refused);
         let mut avoid = MoveBackoff::default();
-        avoid.look(world.mesh(), 0);
+        avoid.update_backoffs(world.mesh(), 0);
         let begun = world.mesh().shard(&id).unwrap().moving.as_ref().unwrap().begun;
         let (step, end, by) = (MoveStep::Preparing, StepEnd::Cancelled, None);
         let end = EndMoveStep {
@@ -447,7 +447,7 @@ mod tests {
             by,
         };
         assert!(world.run(end.into()));
-        avoid.look(world.mesh(), 0);
+        avoid.update_backoffs(world.mesh(), 0);
         assert!(avoid.avoided(world.mesh(), 0).contains(&peer(2)));
         // Meanwhile peer 0 reaches its limit of concurrent moves.
         let most = usize::try_from(world.mesh().settings().moves_per_peer_max).unwrap();

@@ -157,7 +157,7 @@ impl HeartbeatTracker {
 
     /// Records that the proposed transitions were applied, and counts the actual changes. Apply skips a peer whose
     /// health changed meanwhile.
-    fn settle(&self, proposed: &[Transition], changes: &[Change]) {
+    fn record_applied(&self, proposed: &[Transition], changes: &[Change]) {
         let mut inner = self.0.lock();
         if let Some(table) = inner.table.as_mut() {
             table.settled(proposed.iter().map(|(peer, ..)| peer));
@@ -172,7 +172,7 @@ impl HeartbeatTracker {
 
 /// Detects peer health transitions while this node leads.
 pub(crate) struct Presence {
-    hearing: HeartbeatTracker,
+    heartbeats: HeartbeatTracker,
     next: Instant,
     /// True if the local state includes all commits of earlier leaders and all proposals of this one.
     settled: bool,
@@ -182,9 +182,9 @@ pub(crate) struct Presence {
 }
 
 impl Presence {
-    pub fn new(hearing: HeartbeatTracker) -> Self {
+    pub fn new(heartbeats: HeartbeatTracker) -> Self {
         Self {
-            hearing,
+            heartbeats,
             next: Instant::now(),
             settled: false,
             leases: Leases::default(),
@@ -195,7 +195,7 @@ impl Presence {
 
     /// Derives health transitions from the heartbeats received so far.
     fn evaluate(&self, mesh: &MeshState, terms: Terms, out: OutstandingLeases, now_ms: u64) -> Findings {
-        let mut inner = self.hearing.0.lock();
+        let mut inner = self.heartbeats.0.lock();
         let table = inner.table.get_or_insert_with(|| Table::new(terms, now_ms));
         table.set_terms(terms, out);
         // Leases continue during a freeze. A transition could not be committed, and would only cost its peer the lease.
@@ -227,7 +227,7 @@ impl Presence {
         let committed = node.handle.propose(request, node.deadline()).await?;
         let why = match committed.unit().map(|recorded| &recorded.unit.outcome) {
             Some(Outcome::Applied { changes, events: _ }) => {
-                self.hearing.settle(seen, changes);
+                self.heartbeats.record_applied(seen, changes);
                 return Ok(true);
             }
             Some(Outcome::Rejected(rejection)) => rejection.detail(),
@@ -247,7 +247,7 @@ impl Presence {
 
 impl Drop for Presence {
     fn drop(&mut self) {
-        let mut inner = self.hearing.0.lock();
+        let mut inner = self.heartbeats.0.lock();
         (inner.table, inner.mass_silence) = (None, None);
     }
 }
@@ -359,8 +359,8 @@ mod tests {
         let mut world = World::of(5);
         let seen = (0..4).map(|n| (peer(n), Health::Unknown, Health::Alive)).collect();
         assert!(world.run(ObservePeers { seen }.into()));
-        let (hearing, west) = (HeartbeatTracker::default(), ClusterId::new("west").unwrap());
-        hearing.0.lock().table = Some(Table::new(Terms::default(), 0));
+        let (heartbeats, west) = (HeartbeatTracker::default(), ClusterId::new("west").unwrap());
+        heartbeats.0.lock().table = Some(Table::new(Terms::default(), 0));
         for (n, reaches) in [(0, true), (1, true), (2, false), (4, false)] {
             let mut report = Report::default();
             match reaches {
@@ -368,15 +368,15 @@ mod tests {
                 false => report.unreachable_clusters.push(west.clone()),
             }
             let known = ReplicatedHealth::of(world.mesh().peer(&peer(n)).unwrap());
-            hearing.beat(&peer(n), known, 1, report).unwrap();
+            heartbeats.beat(&peer(n), known, 1, report).unwrap();
         }
-        assert_eq!(hearing.reach(world.mesh(), &west), (2, 1, 1));
-        assert_eq!(hearing.reach(world.mesh(), &"east".parse().unwrap()), (0, 0, 4));
+        assert_eq!(heartbeats.reach(world.mesh(), &west), (2, 1, 1));
+        assert_eq!(heartbeats.reach(world.mesh(), &"east".parse().unwrap()), (0, 0, 4));
     }
 
     #[test]
     fn only_applied_transitions_are_counted() {
-        let hearing = HeartbeatTracker::default();
+        let heartbeats = HeartbeatTracker::default();
         let terms = Terms::default();
         let known = ReplicatedHealth {
             health: Health::Alive,
@@ -391,10 +391,10 @@ mod tests {
             .evaluate(terms.suspect_after_ms, ids.iter().map(|id| (id, known)))
             .seen;
         assert_eq!(proposed.len(), 2);
-        hearing.0.lock().table = Some(table);
+        heartbeats.0.lock().table = Some(table);
         let lease_ms = || {
             let now_ms = terms.suspect_after_ms + 1;
-            let answer = hearing.beat(&id(0), known, now_ms, Report::default());
+            let answer = heartbeats.beat(&id(0), known, now_ms, Report::default());
             answer.unwrap().lease_ms
         };
         assert_eq!(lease_ms(), 0, "no lease while the transition is pending");
@@ -403,8 +403,8 @@ mod tests {
             before: Some(record(id(0), Health::Alive)),
             after: Some(record(id(0), Health::Suspect)),
         };
-        hearing.settle(&proposed, &[change]);
-        assert_eq!(hearing.transitions(), BTreeMap::from([(Health::Suspect, 1)]));
+        heartbeats.record_applied(&proposed, &[change]);
+        assert_eq!(heartbeats.transitions(), BTreeMap::from([(Health::Suspect, 1)]));
         assert_eq!(lease_ms(), terms.lease_ms);
     }
 }

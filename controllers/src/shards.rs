@@ -62,7 +62,7 @@ impl Controller for Shards {
     }
 
     fn signal(&self) -> Option<Arc<Notify>> {
-        Some(self.tracker.hearing().condition_changed())
+        Some(self.tracker.heartbeats().condition_changed())
     }
 
     async fn pass(&mut self, node: &Node) -> Result<Pass, Error> {
@@ -75,16 +75,16 @@ impl Controller for Shards {
         }
         let began = Instant::now();
         // Every commit wakes this loop, and most passes have nothing to place.
-        let (of, hearing) = (view.clone(), self.tracker.hearing().clone());
+        let (of, heartbeats) = (view.clone(), self.tracker.heartbeats().clone());
         let needs_loads =
-            move || hearing.has_stopping_owner(&of.state().mesh) || reconcile::has_homeless(&of.state().mesh);
+            move || heartbeats.has_stopping_owner(&of.state().mesh) || reconcile::has_shards_to_place(&of.state().mesh);
         let (view, loads) = match node.compute(self.threads, needs_loads).await? {
             true => self.tracker.for_placement().await,
             false => (view, Arc::default()),
         };
         let now_ms = node.handle.mesh_time_ms()?;
         let mesh = &view.state().mesh;
-        self.avoid.look(mesh, now_ms);
+        self.avoid.update_backoffs(mesh, now_ms);
         let (of, avoid) = (view.clone(), self.avoid.clone());
         let round = node
             .compute(self.threads, move || {

@@ -198,7 +198,7 @@ impl Node {
                 keys,
                 auth: auth.clone(),
                 clock: clock.clone(),
-                hearing: loops.hearing(),
+                heartbeats: loops.heartbeats(),
             },
             rng,
             tail_files,
@@ -225,7 +225,7 @@ impl Node {
             handle: handle.clone(),
             facts: facts.clone(),
             seen: loops.seen(),
-            hearing: loops.hearing(),
+            heartbeats: loops.heartbeats(),
         };
         vitals.register(&mut registry.lock());
         let counting = rebalancer::metrics::start(handle.clone(), loops.rebalancer(), &mut registry.lock());
@@ -237,7 +237,7 @@ impl Node {
             dial,
             refusals: Arc::new(refusals),
             facts: facts.clone(),
-            presence: Arc::new(Presence(loops.hearing())),
+            presence: Arc::new(Presence(loops.heartbeats())),
             rebalancer: Arc::new(RebalancerPort(loops.rebalancer())),
             replication: replication.port.clone(),
             registry: registry.clone(),

@@ -27,7 +27,7 @@ pub struct Vitals {
     /// The leader's observations of the members.
     pub seen: Arc<Mutex<Vec<MemberMeasurement>>>,
     /// The leader's view of peer heartbeats.
-    pub hearing: HeartbeatTracker,
+    pub heartbeats: HeartbeatTracker,
 }
 
 impl fmt::Debug for Vitals {
@@ -62,7 +62,7 @@ impl Collector for Vitals {
         // Use one view, so that the metrics are consistent.
         let view = self.handle.view();
         let leads = self.handle.status().is_leader();
-        let census = Census::of(&view.state().mesh).heard(leads, self.hearing.mass_silence());
+        let census = Census::of(&view.state().mesh).heard(leads, self.heartbeats.mass_silence());
         let help = "1 for each active alarm, by name and node";
         let mut metric = encoder.encode_descriptor("meshkit_alarm", help, None, MetricType::Gauge)?;
         for (name, node) in self.alarms(&view, &census) {
@@ -97,7 +97,7 @@ impl Collector for Vitals {
             ConstGauge::new(seconds).encode(metric.encode_family(&labels)?)?;
         }
         consensus(&self.handle, &mut encoder)?;
-        presence(&self.hearing, &mut encoder)?;
+        presence(&self.heartbeats, &mut encoder)?;
         mesh(&view.state().mesh, &census, &mut encoder)
     }
 }
@@ -194,13 +194,13 @@ fn consensus(handle: &Handle, encoder: &mut DescriptorEncoder<'_>) -> fmt::Resul
 }
 
 /// Encodes the leader's heartbeat metrics.
-fn presence(hearing: &HeartbeatTracker, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+fn presence(heartbeats: &HeartbeatTracker, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
     let help = "Silent peers while the leader sees too many of them to declare any dead; 0 otherwise";
-    let silent = hearing.mass_silence().map_or(0, |silence| silence.silent);
+    let silent = heartbeats.mass_silence().map_or(0, |silence| silence.silent);
     gauge(encoder, "meshkit_presence_mass_silence", help, silent)?;
     let help = "Peer health transitions that this node has committed, by new health";
     let mut metric = encoder.encode_descriptor("meshkit_presence_transitions", help, None, MetricType::Counter)?;
-    for (health, count) in hearing.transitions() {
+    for (health, count) in heartbeats.transitions() {
         ConstCounter::new(count).encode(metric.encode_family(&[("to", health.word())])?)?;
     }
     Ok(())

@@ -59,15 +59,15 @@ impl fmt::Display for Scope {
 /// The HTTP method of a rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum HttpVerb {
-    /// Reads.
+    /// `GET`: reads a resource.
     Get,
-    /// Creates or acts.
+    /// `POST`: creates a resource or runs an action.
     Post,
-    /// Replaces.
+    /// `PUT`: replaces a resource.
     Put,
-    /// Changes some fields.
+    /// `PATCH`: updates some fields of a resource.
     Patch,
-    /// Removes.
+    /// `DELETE`: deletes a resource.
     Delete,
 }
 

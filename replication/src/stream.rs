@@ -32,7 +32,7 @@ use crate::context::Context;
 pub(crate) use crate::wire::stream::Item;
 use crate::wire::{Refusal, stream::SeedCause};
 
-/// Silence after which a link counts as down, and lag as a bound.
+/// Time without contact after which a link counts as down. The reported lag is then a bound, not a measurement.
 pub(crate) const CONTACT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest time for which a source holds a request.
 const POLL: Duration = Duration::from_millis(200);

@@ -107,7 +107,7 @@ pub fn preview(state: &State, proposal: &Proposal) -> Preview {
         outcome,
         checks,
         not_made,
-        approvers: staging::asked(&state.mesh, proposal),
+        approvers: staging::required_approvers(&state.mesh, proposal),
     }
 }
 
@@ -144,7 +144,7 @@ fn build_unit(state: &State, proposal: &Proposal, run: RunMode<'_>) -> Result<(U
         conditions: _,
         command,
     } = proposal;
-    let (mesh, admission) = (&state.mesh, gate::admit(state, command)?);
+    let (mesh, admission) = (&state.mesh, gate::check_role_and_freeze(state, command)?);
     let position = next_position(mesh, command).ok_or(Rejection::MeshNotInitialized)?;
     let stamp = Stamp {
         mesh_time_ms: stamp.mesh_time_ms.max(mesh.stamp.mesh_time_ms),
@@ -223,11 +223,11 @@ enum Decision {
 
 fn outcome_of(view: &View<'_>, decision: Decision) -> Result<Outcome, Rejection> {
     match decision {
-        Decision::Do(Staged::Not(effects)) => {
+        Decision::Do(Staged::Immediate(effects)) => {
             let (changes, events) = changes(view, effects)?;
             Ok(Outcome::Applied { changes, events })
         }
-        Decision::Do(Staged::As(approval, effects)) => {
+        Decision::Do(Staged::AwaitingApproval(approval, effects)) => {
             let (changes, events) = changes(view, effects)?;
             Ok(Outcome::Staged {
                 approval,
@@ -256,7 +256,7 @@ fn decide(view: &View<'_>, proposal: &Proposal, run: RunMode<'_>) -> Result<Deci
             .judge(&view.origin.actor, given, view.stamp.mesh_time_ms, settings)
         {
             Verdict::New { .. } => {}
-            Verdict::Seen(of) => return Ok(Decision::Replay(of)),
+            Verdict::Duplicate(of) => return Ok(Decision::Replay(of)),
             Verdict::Refused(rejection) => return Err(rejection),
         }
     }
@@ -264,7 +264,7 @@ fn decide(view: &View<'_>, proposal: &Proposal, run: RunMode<'_>) -> Result<Deci
     let effects = handler.validate(view)?;
     Ok(Decision::Do(match run {
         RunMode::Commit => staging::stage(view, command, conditions, effects)?,
-        RunMode::DryRun(_) => Staged::Not(effects),
+        RunMode::DryRun(_) => Staged::Immediate(effects),
     }))
 }
 

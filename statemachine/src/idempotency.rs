@@ -131,7 +131,7 @@ pub(crate) enum Verdict {
     /// The request is new. Keep its key until this mesh time.
     New { expires_ms: u64 },
     /// The request was already processed at this revision.
-    Seen(Revision),
+    Duplicate(Revision),
     /// The request is rejected.
     Refused(Rejection),
 }
@@ -159,7 +159,7 @@ impl Table {
             .filter(|entry| entry.expires_ms > now_ms)
         {
             return if entry.request == given.request {
-                Verdict::Seen(entry.revision)
+                Verdict::Duplicate(entry.revision)
             } else {
                 Verdict::Refused(Rejection::IdempotencyKeyReused {
                     revision: entry.revision,
@@ -326,7 +326,10 @@ mod tests {
         let settings = Settings::default();
         let mut table = Table::default();
         table.insert("p", &key("k"), Revision(7), 100);
-        assert_eq!(table.judge("p", &key("k"), 50, &settings), Verdict::Seen(Revision(7)));
+        assert_eq!(
+            table.judge("p", &key("k"), 50, &settings),
+            Verdict::Duplicate(Revision(7))
+        );
         assert!(matches!(
             table.judge("q", &key("k"), 50, &settings),
             Verdict::New { .. }
@@ -362,7 +365,10 @@ mod tests {
                 ..
             })
         ));
-        assert_eq!(table.judge("p", &key("a"), 50, &settings), Verdict::Seen(Revision(1)));
+        assert_eq!(
+            table.judge("p", &key("a"), 50, &settings),
+            Verdict::Duplicate(Revision(1))
+        );
         assert_eq!(table.expire(100).len(), 2);
         assert!(matches!(
             table.judge("p", &key("c"), 100, &settings),

@@ -21,9 +21,9 @@ const CHANGES_MAX: usize = crate::CHANGES_MAX - 3;
 /// The result of applying the approval rules to a request.
 pub(crate) enum Staged {
     /// It takes effect at once.
-    Not(Effects),
+    Immediate(Effects),
     /// It waits for approval. The effects are empty if the same requester already has the same request pending.
-    As(ApprovalId, Effects),
+    AwaitingApproval(ApprovalId, Effects),
 }
 
 /// Returns the approvers that a request needs. A node's background tasks need none.
@@ -35,7 +35,7 @@ fn approvers(mesh: &MeshState, origin: &Origin, handler: &dyn Handler) -> Approv
 }
 
 /// Returns the approvers that a proposal would need.
-pub(crate) fn asked(mesh: &MeshState, proposal: &Proposal) -> Approvers {
+pub(crate) fn required_approvers(mesh: &MeshState, proposal: &Proposal) -> Approvers {
     approvers(mesh, &proposal.origin, proposal.command.handler())
 }
 
@@ -53,12 +53,14 @@ pub(crate) fn stage(
     let approvers = approvers(view.mesh, view.origin, handler);
     let changes_nothing = effects == Effects::unchanged() && !handler.is_made_outside();
     if approvers == Approvers::None || changes_nothing {
-        return Ok(Staged::Not(effects));
+        return Ok(Staged::Immediate(effects));
     }
     if handler.is_made_outside()
         && let Some(leave) = leave(view, command, approvers)
     {
-        return Ok(Staged::Not(effects.put(Record::Approval(used(view, leave).into()))));
+        return Ok(Staged::Immediate(
+            effects.put(Record::Approval(used(view, leave).into())),
+        ));
     }
     let request = codec::encode(Format::Request, &(command, conditions));
     let changes = effects.puts.len() + effects.deletes.len();
@@ -89,7 +91,7 @@ pub(crate) fn stage(
     };
     let fresh = |approval: &&Approval| replan(view.mesh, approval).is_ok();
     if let Some(there) = view.mesh.pending_approvals().filter(same).find(fresh) {
-        return Ok(Staged::As(there.id.clone(), Effects::unchanged()));
+        return Ok(Staged::AwaitingApproval(there.id.clone(), Effects::unchanged()));
     }
     let settings = view.mesh.settings();
     if pending >= settings.approvals_pending_max {
@@ -126,7 +128,7 @@ pub(crate) fn stage(
     let effects = make_room(view)
         .event(Event::ApprovalRequested(id.clone()))
         .put(Record::Approval(approval.into()));
-    Ok(Staged::As(id, effects))
+    Ok(Staged::AwaitingApproval(id, effects))
 }
 
 /// Finds the approval that permits the requester to make exactly this change outside of apply.

@@ -128,7 +128,7 @@ fn step(text: &str) -> Result<Duration, String> {
 async fn settled(app: &mut App<'_>, client: &Client, changed: &Namespace, wait: &WaitArgs) -> Result<(), Failure> {
     if !changed.operation.is_empty() {
         let phase = word(changed.phase().as_str_name());
-        app.tell(&format!("{} is {phase}, operation {}", changed.id, changed.operation));
+        app.note_if_terminal(&format!("{} is {phase}, operation {}", changed.id, changed.operation));
         let ended = wait::until_ended(app, client, &changed.operation, wait.timeout, |_, _| Ok(())).await?;
         wait::goal(&ended)?;
     }
@@ -164,6 +164,6 @@ async fn settled(app: &mut App<'_>, client: &Client, changed: &Namespace, wait: 
 fn tell_operation(app: &mut App<'_>, answer: &Answer<Namespace>) {
     let operation = &answer.message.operation;
     if !operation.is_empty() && !answer.meta.dry_run {
-        app.tell(&format!("follow it with `mesh operations watch {operation}`"));
+        app.note_if_terminal(&format!("follow it with `mesh operations watch {operation}`"));
     }
 }

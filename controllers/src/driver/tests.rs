@@ -192,7 +192,7 @@ impl Fixture {
                 ReplicatedHealth::of(self.mesh().peer(&peer(0)).unwrap()),
                 self.node.handle.mesh_time_ms().unwrap(),
             );
-            answer = self.loops.hearing().beat(&peer(0), known, now_ms, Report::default());
+            answer = self.loops.heartbeats().beat(&peer(0), known, now_ms, Report::default());
         }
         answer.map(|answer| answer.lease_ms)
     }

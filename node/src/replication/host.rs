@@ -21,7 +21,7 @@ pub struct Host {
     pub keys: Arc<dyn Keys>,
     pub auth: Arc<Authenticator>,
     pub clock: Arc<dyn Clock>,
-    pub hearing: HeartbeatTracker,
+    pub heartbeats: HeartbeatTracker,
 }
 
 impl fencing::Host for Host {
@@ -51,7 +51,7 @@ impl fencing::Host for Host {
     }
 
     fn peer_reach(&self, cluster: &ClusterId) -> PeerReach {
-        let (reachable, unreachable, unknown) = self.hearing.reach(&self.raft.view().state().mesh, cluster);
+        let (reachable, unreachable, unknown) = self.heartbeats.reach(&self.raft.view().state().mesh, cluster);
         PeerReach {
             reachable,
             unreachable,

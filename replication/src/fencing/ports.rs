@@ -13,7 +13,10 @@ pub trait Host: Send + Sync + 'static {
     /// Returns the validity of this node's certificate. A simulated node has none.
     fn certificate(&self) -> Option<Validity>;
 
-    /// Checks that this cluster accepts an administrator's credential, which is secret. The error is the reason.
+    /// Checks that this cluster accepts `credential` as an administrator's. The credential is a secret.
+    ///
+    /// # Errors
+    /// The credential is refused. The error gives the reason.
     fn check_credential(&self, credential: Vec<u8>) -> BoxFuture<'_, Result<(), String>>;
 
     /// Counts the live data-plane peers by their last report about `cluster`. Only the active cluster's leader knows.

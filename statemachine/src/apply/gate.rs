@@ -27,7 +27,7 @@ impl Admission {
     }
 }
 
-pub(super) fn admit(state: &State, command: &Command) -> Result<Admission, Rejection> {
+pub(super) fn check_role_and_freeze(state: &State, command: &Command) -> Result<Admission, Rejection> {
     match command {
         _ if state.role() == Role::Empty => return Ok(Admission::Open),
         // These run offline, possibly before the cluster knows its id.

@@ -47,9 +47,9 @@ impl Handler for AdvanceDrain {
             return Err(moved());
         };
         let drained = peer(view, id)?;
-        if let Some(mut noted) = drain::noted(view.mesh, before) {
-            noted.terms.waiting_since_wall_ms = Some(view.stamp.wall_ms);
-            return Ok(Effects::default().put(Record::Operation(noted.into())));
+        if let Some(mut updated) = drain::progress_update(view.mesh, before) {
+            updated.terms.waiting_since_wall_ms = Some(view.stamp.wall_ms);
+            return Ok(Effects::default().put(Record::Operation(updated.into())));
         }
         if !before.terms.forced {
             owns_nothing(view, id)?;

@@ -9,7 +9,7 @@ use super::{
 use crate::{
     Effects, Event, Handler, OperationId, Record, Rejection, View,
     plan::drain_peers,
-    record::{Kind, Operation, OperationKind, OperationState, Phase, SelectedState, Terms},
+    record::{Kind, Operation, OperationKind, OperationOptions, OperationState, Phase, SelectedState},
 };
 
 /// Records the drains that have ended, and begins as many new ones as the limits allow.
@@ -62,10 +62,10 @@ impl Handler for AdvanceDrainPeers {
                 continue;
             };
             let id = OperationId::nth(view.position, n);
-            let terms = Terms {
+            let terms = OperationOptions {
                 forced: before.terms.forced,
                 parent: Some(before.id.clone()),
-                ..Terms::default()
+                ..OperationOptions::default()
             };
             // Attribute the drain to the parent operation's requester, not to the controller.
             effects = effects.and(attribute_to_parent(before, start_drain(view, peer, id.clone(), terms)));

@@ -8,7 +8,7 @@ use super::{check_operations_limit, peer, status_reason};
 use crate::{
     Effects, Event, Handler, OperationId, PeerId, Record, Rejection, Rule, View, check,
     plan::{drain, drain_peers},
-    record::{Deadline, Kind, Meta, Operation, OperationKind, OperationState, Peer, PeerStatus, Terms},
+    record::{Deadline, Kind, Meta, Operation, OperationKind, OperationOptions, OperationState, Peer, PeerStatus},
     rejection::check_duration,
 };
 
@@ -57,7 +57,7 @@ impl Handler for DrainPeer {
         let before = peer(view, &self.id)?;
         match before.status {
             PeerStatus::Draining | PeerStatus::Drained => Ok(Effects::unchanged()),
-            PeerStatus::Active | PeerStatus::Cordoned => begin(view, before, Terms::default()),
+            PeerStatus::Active | PeerStatus::Cordoned => begin(view, before, OperationOptions::default()),
         }
     }
 }
@@ -106,20 +106,20 @@ pub(super) fn check_deadline(deadline_ms: Option<u64>) -> Result<(), Rejection> 
     deadline_ms.map_or(Ok(()), |ms| check_duration("deadline", ms, DEADLINE_MS))
 }
 
-pub(super) fn terms(view: &View<'_>, deadline_ms: Option<u64>, forced: bool) -> Terms {
+pub(super) fn terms(view: &View<'_>, deadline_ms: Option<u64>, forced: bool) -> OperationOptions {
     let deadline = deadline_ms.map(|ms| Deadline {
         mesh_ms: view.stamp.mesh_time_ms.saturating_add(ms),
         wall_ms: view.stamp.wall_ms.saturating_add(ms),
     });
-    Terms {
+    OperationOptions {
         deadline,
         forced,
-        ..Terms::default()
+        ..OperationOptions::default()
     }
 }
 
 /// Changes the terms of a peer's running drain.
-fn change_terms(view: &View<'_>, peer: &Peer, terms: &Terms) -> Effects {
+fn change_terms(view: &View<'_>, peer: &Peer, terms: &OperationOptions) -> Effects {
     let operation = peer.operation.as_ref().and_then(|id| view.mesh.operation(id));
     let Some(before) = operation.filter(|operation| operation.state == OperationState::Running) else {
         return Effects::unchanged();
@@ -137,7 +137,7 @@ fn change_terms(view: &View<'_>, peer: &Peer, terms: &Terms) -> Effects {
 }
 
 /// Begins the drain of a peer that is not yet draining or drained.
-fn begin(view: &View<'_>, before: &Peer, terms: Terms) -> Result<Effects, Rejection> {
+fn begin(view: &View<'_>, before: &Peer, terms: OperationOptions) -> Result<Effects, Rejection> {
     check_operations_limit(view)?;
     // This setting exists since feature level 2, and is 0 below it.
     let needed = if terms.forced {
@@ -151,7 +151,7 @@ fn begin(view: &View<'_>, before: &Peer, terms: Terms) -> Result<Effects, Reject
     }
     if !terms.forced {
         super::shards_have_a_place(view, &before.id)?;
-        super::show_held(view, [&before.id]);
+        super::preview_paused_and_disabled(view, [&before.id]);
     }
     let id = OperationId::at(view.position);
     Ok(prune_operations(view, 1).and(start_drain(view, before, id, terms)))
@@ -176,7 +176,7 @@ pub(super) fn check_active_left(view: &View<'_>, going: &BTreeSet<&PeerId>, need
 }
 
 /// Returns the first step of a drain: the peer stops accepting new work, and the operation is created.
-pub(super) fn start_drain(view: &View<'_>, before: &Peer, id: OperationId, mut terms: Terms) -> Effects {
+pub(super) fn start_drain(view: &View<'_>, before: &Peer, id: OperationId, mut terms: OperationOptions) -> Effects {
     let plan = drain::plan(view.mesh, before);
     let mut detail = String::new();
     if view.mesh.feature_level() >= 2 {

@@ -11,7 +11,9 @@ use super::{
 use crate::{
     Effects, Event, Handler, MeshState, OperationId, PeerId, Record, Rejection, Rule, View, check,
     plan::drain_peers::{self, Choice},
-    record::{Kind, Meta, Operation, OperationKind, OperationState, Selected, SelectedState, Selection, Terms},
+    record::{
+        Kind, Meta, Operation, OperationKind, OperationOptions, OperationState, Selected, SelectedState, Selection,
+    },
     selector::Selector,
 };
 
@@ -128,7 +130,7 @@ impl Handler for DrainPeers {
         if !self.forced {
             let going: BTreeSet<&PeerId> = choice.peers.iter().collect();
             check_active_left(view, &going, drain_peers::needed(view.mesh))?;
-            super::show_held(view, going);
+            super::preview_paused_and_disabled(view, going);
         }
         let operation = self.operation(view, choice.peers);
         Ok(prune_operations(view, 1)
@@ -164,7 +166,7 @@ impl DrainPeers {
             ticket: view.origin.ticket.clone(),
             finished_wall_ms: None,
             meta: Meta::default(),
-            terms: Terms {
+            terms: OperationOptions {
                 waiting_since_wall_ms: Some(view.stamp.wall_ms),
                 ..terms(view, self.deadline_ms, self.forced)
             },

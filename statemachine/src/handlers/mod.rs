@@ -250,7 +250,7 @@ fn others(view: &View<'_>, going: &PeerId, namespace: &NamespaceId) -> String {
 }
 
 /// Adds the paused and disabled shards that a drain would wait for to its preview. Never rejects.
-fn show_held<'a>(view: &View<'_>, going: impl IntoIterator<Item = &'a PeerId>) {
+fn preview_paused_and_disabled<'a>(view: &View<'_>, going: impl IntoIterator<Item = &'a PeerId>) {
     if view.checks.is_none() {
         return;
     }
@@ -271,7 +271,7 @@ fn with_progress(view: &View<'_>, effects: Effects) -> Effects {
 
 /// Rejects if the peer owns shards, holds replicas, or is the target of a move.
 fn owns_nothing(view: &View<'_>, peer: &PeerId) -> Result<(), Rejection> {
-    let shards = view.mesh.seats(peer);
+    let shards = view.mesh.shards_assigned(peer);
     view.check(check::PEER_OWNS_NOTHING, shards, 0, shards == 0, || {
         Rejection::PeerOwnsShards {
             peer: peer.clone(),

@@ -15,7 +15,7 @@ use crate::{
     plan::{
         holders::Holders,
         room::RunningMoves,
-        shards::{PlacementStatus, has_sent_heartbeat, is_first_placement, placement_status},
+        shards::{PlacementStatus, can_assign_without_move, has_sent_heartbeat, placement_status},
     },
     record::{
         Cause, FencingToken, HandOff, Health, Kind, Move, MoveStep, Peer, PeerStatus, Shard, ShardId, ShardStatus,
@@ -131,7 +131,7 @@ impl Handler for MoveShard {
             },
         )?;
         note_silent_target(view, before, target);
-        for held in RunningMoves::now(view.mesh).held_against(view.mesh, before, &self.to) {
+        for held in RunningMoves::now(view.mesh).limit_usage(view.mesh, before, &self.to) {
             room(view, held.rule, &held.what, held.now, held.limit)?;
         }
         Ok(with_progress(view, begin(view, before, &self.to, Cause::Asked, None)))
@@ -176,7 +176,7 @@ impl Handler for BeginMoves {
             };
             let movable = before.status == ShardStatus::Active && before.owner.as_ref() != Some(to);
             if movable && why_ineligible(view, before, target).is_none() && running.admits(view.mesh, before, to) {
-                if !is_first_placement(view.mesh, before, to) {
+                if !can_assign_without_move(view.mesh, before, to) {
                     running.add(before, to);
                 }
                 effects = effects.and(begin(view, before, to, *cause, self.operation.as_ref()));
@@ -339,7 +339,7 @@ pub(super) fn begin(
 ) -> Effects {
     let namespace = view.mesh.namespace(&before.id.namespace);
     let hand_off = namespace.map_or(HandOff::Exclusive, |namespace| namespace.spec.policy.hand_off);
-    let prepares = sends_heartbeats(view, to) && !is_first_placement(view.mesh, before, to);
+    let prepares = sends_heartbeats(view, to) && !can_assign_without_move(view.mesh, before, to);
     let step = match (prepares, waits_for_source(view, before, hand_off)) {
         (true, _) => Some(MoveStep::Preparing),
         (false, true) => Some(MoveStep::Stopping),
@@ -417,7 +417,7 @@ fn note_silent_target(view: &View<'_>, shard: &Shard, target: &Peer) {
 
 /// Returns the reason why a peer cannot take the shard, or `None` if it can.
 fn why_ineligible(view: &View<'_>, shard: &Shard, target: &Peer) -> Option<&'static str> {
-    if placement_status(target) != PlacementStatus::Takes {
+    if placement_status(target) != PlacementStatus::AcceptsShards {
         return Some(match target.status {
             PeerStatus::Active if target.is_starting() => "not alive yet",
             PeerStatus::Active => target.health.word(),

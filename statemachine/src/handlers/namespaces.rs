@@ -8,7 +8,7 @@ use crate::{
     rebalance::policy::check_namespace,
     record::{
         Kind, Meta, Namespace, NamespacePhase, NamespacePolicy, NamespaceSpec, Operation, OperationKind,
-        OperationState, Ownership, Phase, RebalancePolicy, ShardStatus, Step, Terms,
+        OperationOptions, OperationState, Ownership, Phase, RebalancePolicy, ShardStatus, Step,
     },
 };
 
@@ -257,7 +257,7 @@ pub(super) fn begin(
         ticket: view.origin.ticket.clone(),
         finished_wall_ms: None,
         meta: Meta::default(),
-        terms: Terms::default(),
+        terms: OperationOptions::default(),
     };
     let effects = prune_operations(view, 1)
         .put(Record::Operation(operation.into()))

@@ -61,8 +61,8 @@ impl Handler for PlaceCopies {
                     .peer(peer)
                     .filter(|peer| namespace.is_some_and(|namespace| namespace.admits(peer)));
                 let placement_status = admitted.map(placement_status);
-                placement_status == Some(PlacementStatus::Takes)
-                    || (placement_status == Some(PlacementStatus::Keeps) && before.replicas.contains(peer))
+                placement_status == Some(PlacementStatus::AcceptsShards)
+                    || (placement_status == Some(PlacementStatus::KeepsShards) && before.replicas.contains(peer))
             };
             let mut all: Vec<&PeerId> = before.owner.iter().chain(copies).collect();
             all.sort_unstable();

@@ -168,7 +168,7 @@ impl ReshapeNamespace {
             !view
                 .mesh
                 .peer(to)
-                .is_some_and(|peer| placement_status(peer) == PlacementStatus::Takes && namespace.admits(peer))
+                .is_some_and(|peer| placement_status(peer) == PlacementStatus::AcceptsShards && namespace.admits(peer))
         });
         let refused = unfit.map(|peer| Rejection::TargetUnfit {
             peer: peer.clone(),

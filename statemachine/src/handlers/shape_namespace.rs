@@ -55,7 +55,7 @@ impl ShapeNamespace {
         let takes = |peer: &PeerId| {
             view.mesh
                 .peer(peer)
-                .is_some_and(|peer| placement_status(peer) == PlacementStatus::Takes && namespace.admits(peer))
+                .is_some_and(|peer| placement_status(peer) == PlacementStatus::AcceptsShards && namespace.admits(peer))
         };
         self.placements.iter().all(|placement| {
             let mut all: Vec<&PeerId> = placement.owner.iter().chain(&placement.replicas).collect();

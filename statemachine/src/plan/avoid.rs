@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{room::Begin, shards::keeps};
+use super::{room::Begin, shards::may_keep_shards};
 use crate::{
     MeshState, PeerId, Revision,
     record::{MoveStep, Shard, ShardId},
@@ -77,7 +77,7 @@ impl TrackedMove {
             ),
         };
         // Moves to a draining or dead target are cancelled. That does not count as a refusal.
-        match given_up && !runs && keeps(mesh, &self.to) && shard.epoch == self.epoch {
+        match given_up && !runs && may_keep_shards(mesh, &self.to) && shard.epoch == self.epoch {
             true => MoveOutcome::Refused,
             false => MoveOutcome::Other,
         }
@@ -86,7 +86,7 @@ impl TrackedMove {
 
 impl MoveBackoff {
     /// Updates the backoffs from the outcomes of tracked moves, and tracks the moves that are running now.
-    pub fn look(&mut self, mesh: &MeshState, now_ms: u64) {
+    pub fn update_backoffs(&mut self, mesh: &MeshState, now_ms: u64) {
         let seen = std::mem::take(&mut self.seen);
         let over: Vec<(PeerId, MoveOutcome)> = seen
             .into_iter()
@@ -118,7 +118,7 @@ impl MoveBackoff {
         }
     }
 
-    /// Tracks moves that are about to begin, because they may end before the next call of [`MoveBackoff::look`].
+    /// Tracks moves that are about to begin, because they may end before the next [`MoveBackoff::update_backoffs`].
     pub fn expect(&mut self, mesh: &MeshState, moves: &[Begin]) {
         for (id, epoch, to, _) in moves {
             let Some(shard) = mesh.shard(id) else { continue };

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use super::{
-    shards::{Layout, Members, Purpose, about_to_drain, is_served, layout, layout_while},
+    shards::{Layout, Members, Purpose, about_to_drain, has_serving_owner, layout, layout_while},
     targets::{Projection, Readiness, Targets},
 };
 use crate::{
@@ -85,7 +85,7 @@ pub(super) fn next_layout(
             Some(from) => proposal.filter(|to| !targets.is_measured || targets.evens_out(shard, from, *to)),
             None => proposal
                 .filter(|_| !targets.is_measured)
-                .or_else(|| targets.choose(shard, is_served(mesh, shard)))
+                .or_else(|| targets.choose(shard, has_serving_owner(mesh, shard)))
                 .or(*owner),
         };
         if let Some(to) = to {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     drain_peers,
-    shards::{about_to_drain, has_eligible_target, keeps},
+    shards::{about_to_drain, has_eligible_target, may_keep_shards},
 };
 use crate::{
     MeshState, NamespaceId, PeerId, Record,
@@ -54,12 +54,12 @@ pub fn waits_for(mesh: &MeshState, peer: &Peer, step: usize, forced: bool) -> St
 /// Returns the drain with its progress updated. Returns `None` if its record is up to date, or if it waits for no
 /// shards.
 #[must_use]
-pub fn noted(mesh: &MeshState, before: &Operation) -> Option<Operation> {
+pub fn progress_update(mesh: &MeshState, before: &Operation) -> Option<Operation> {
     let seen = ShardView::now(mesh);
     let OperationKind::DrainPeer(peer) = &before.kind else {
         return None;
     };
-    let waits = !before.terms.forced && mesh.feature_level() >= 2 && mesh.seats(peer) > 0;
+    let waits = !before.terms.forced && mesh.feature_level() >= 2 && mesh.shards_assigned(peer) > 0;
     waits.then(|| seen.updated_drain(before)).flatten()
 }
 
@@ -72,7 +72,7 @@ pub fn progress(mesh: &MeshState, puts: &[Record]) -> Vec<Operation> {
             seen.put(after);
         }
     }
-    let touched = seen.seats.iter().filter(|(_, (before, after))| before != after);
+    let touched = seen.changed_roles.iter().filter(|(_, (before, after))| before != after);
     let drains: Vec<&Operation> = touched
         .filter_map(|(peer, _)| mesh.operation(mesh.peer(peer)?.operation.as_ref()?))
         .collect();
@@ -87,7 +87,7 @@ pub fn progress(mesh: &MeshState, puts: &[Record]) -> Vec<Operation> {
 /// Describes the shards and replicas that a peer still holds when its drain ends early.
 #[must_use]
 pub fn left(mesh: &MeshState, peer: &PeerId) -> String {
-    ShardView::now(mesh).seats(peer).left()
+    ShardView::now(mesh).role_counts(peer).left()
 }
 
 /// Counts the peers' paused and disabled shards, which block a drain, and describes the first few.
@@ -159,7 +159,7 @@ struct ShardView<'a> {
     mesh: &'a MeshState,
     puts: BTreeMap<&'a ShardId, &'a Shard>,
     /// For each peer, its role counts in the changed shards, before and after the change.
-    seats: BTreeMap<&'a PeerId, (RoleCounts, RoleCounts)>,
+    changed_roles: BTreeMap<&'a PeerId, (RoleCounts, RoleCounts)>,
     /// Peers that get no shards, because they are queued for a drain.
     leaving: BTreeSet<&'a PeerId>,
     /// Maximum number of a peer's shards that are inspected for blockers.
@@ -171,7 +171,7 @@ impl<'a> ShardView<'a> {
         Self {
             mesh,
             puts: BTreeMap::new(),
-            seats: BTreeMap::new(),
+            changed_roles: BTreeMap::new(),
             leaving: about_to_drain(mesh),
             inspected_max: INSPECTED_MAX,
         }
@@ -181,10 +181,10 @@ impl<'a> ShardView<'a> {
         self.puts.insert(&after.id, after);
         let before = self.mesh.shard(&after.id);
         for (peer, seat) in before.into_iter().flat_map(RoleCounts::of) {
-            self.seats.entry(peer).or_default().0.add(seat);
+            self.changed_roles.entry(peer).or_default().0.add(seat);
         }
         for (peer, seat) in RoleCounts::of(after) {
-            self.seats.entry(peer).or_default().1.add(seat);
+            self.changed_roles.entry(peer).or_default().1.add(seat);
         }
     }
 
@@ -192,8 +192,8 @@ impl<'a> ShardView<'a> {
         self.puts.get(id).copied().or_else(|| self.mesh.shard(id))
     }
 
-    fn seats(&self, peer: &PeerId) -> RoleCounts {
-        let (before, after) = self.seats.get(peer).copied().unwrap_or_default();
+    fn role_counts(&self, peer: &PeerId) -> RoleCounts {
+        let (before, after) = self.changed_roles.get(peer).copied().unwrap_or_default();
         let count = |all: u64, before, after| all.saturating_add(after).saturating_sub(before);
         RoleCounts {
             owned: count(self.mesh.shards_owned(peer), before.owned, after.owned),
@@ -211,7 +211,7 @@ impl<'a> ShardView<'a> {
             .active_step()
             .filter(|_| before.state == OperationState::Running)?;
         let peer = self.mesh.peer(peer)?;
-        let done = u64::from(before.total).saturating_sub(self.seats(&peer.id).owned);
+        let done = u64::from(before.total).saturating_sub(self.role_counts(&peer.id).owned);
         let after = Operation {
             done: u32::try_from(done).unwrap_or(u32::MAX),
             detail: self.waits_for(peer, step, before.terms.forced),
@@ -221,14 +221,14 @@ impl<'a> ShardView<'a> {
     }
 
     fn waits_for(&self, peer: &Peer, step: usize, forced: bool) -> String {
-        let seats = self.seats(&peer.id);
-        let (what, causes) = match seats {
+        let counts = self.role_counts(&peer.id);
+        let (what, causes) = match counts {
             RoleCounts {
                 owned: 0, copies: 0, ..
             } if forced => {
                 return "owns nothing; forced, so it waits for nobody".to_owned();
             }
-            seats if forced => return format!("forced: leaves {} behind", seats.left()),
+            counts if forced => return format!("forced: leaves {} behind", counts.left()),
             RoleCounts {
                 owned: 0,
                 copies: 0,
@@ -311,7 +311,10 @@ impl<'a> ShardView<'a> {
             let Some(shard) = self.shard(id).filter(|shard| shard.replicas.contains(&peer.id)) else {
                 continue;
             };
-            let stays = shard.owner.as_ref().is_some_and(|owner| keeps(self.mesh, owner));
+            let stays = shard
+                .owner
+                .as_ref()
+                .is_some_and(|owner| may_keep_shards(self.mesh, owner));
             match shard.status {
                 ShardStatus::Moving => causes.add(|| format!("{id} is on its way to another owner")),
                 ShardStatus::Active if !stays => stranded.push(id),

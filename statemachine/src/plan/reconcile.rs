@@ -13,8 +13,8 @@ use super::{
     holders::HoldersKey,
     room::{Begin, RunningMoves},
     shards::{
-        Members, PlacementStatus, Purpose, about_to_drain, is_first_placement, is_served, keeps, layout,
-        placement_status,
+        Members, PlacementStatus, Purpose, about_to_drain, can_assign_without_move, has_serving_owner, layout,
+        may_keep_shards, placement_status,
     },
     targets::{Projection, Readiness, Targets},
 };
@@ -77,15 +77,15 @@ fn drain_of(mesh: &MeshState, (id, _, _, cause): &Begin) -> Option<OperationId> 
 /// Returns true if a shard needs another owner or copy by the replicated state.
 /// If not, and no peer is about to stop, [`round`] does not depend on the loads.
 #[must_use]
-pub fn has_homeless(mesh: &MeshState) -> bool {
-    homeless(mesh).next().is_some()
+pub fn has_shards_to_place(mesh: &MeshState) -> bool {
+    shards_to_place(mesh).next().is_some()
 }
 
 /// Returns the shards that need another owner or copy by the replicated state, some of them more than once.
-fn homeless(mesh: &MeshState) -> impl Iterator<Item = &ShardId> {
+fn shards_to_place(mesh: &MeshState) -> impl Iterator<Item = &ShardId> {
     let losing = mesh
         .peers_after(None)
-        .filter(|peer| placement_status(peer) == PlacementStatus::Loses);
+        .filter(|peer| placement_status(peer) == PlacementStatus::MustEvacuate);
     let lost = losing.flat_map(|peer| mesh.owned_by(&peer.id).chain(mesh.copied_by(&peer.id)));
     let short = mesh
         .namespaces_after(None)
@@ -112,8 +112,8 @@ pub fn round(mesh: &MeshState, now_ms: u64, avoid: &MoveBackoff, loads: &Loads) 
     };
     let handing_over = loads.peers().iter().filter(|peer| is_handing_over(loads, &peer.id));
     let handed_over = handing_over.flat_map(|peer| mesh.owned_by(&peer.id));
-    let homeless: BTreeSet<&ShardId> = homeless(mesh).chain(handed_over).collect();
-    if homeless.is_empty() {
+    let to_place: BTreeSet<&ShardId> = shards_to_place(mesh).chain(handed_over).collect();
+    if to_place.is_empty() {
         return round;
     }
     let leaving = about_to_drain(mesh);
@@ -128,9 +128,9 @@ pub fn round(mesh: &MeshState, now_ms: u64, avoid: &MoveBackoff, loads: &Loads) 
     };
     let avoided = avoid.avoided(mesh, now_ms);
     // Shard ids sort by namespace, so each namespace is one chunk.
-    let homeless: Vec<&ShardId> = homeless.into_iter().collect();
-    for homeless in homeless.chunk_by(|one, next| one.namespace == next.namespace) {
-        let Some(id) = homeless.first().map(|shard| &shard.namespace) else {
+    let to_place: Vec<&ShardId> = to_place.into_iter().collect();
+    for to_place in to_place.chunk_by(|one, next| one.namespace == next.namespace) {
+        let Some(id) = to_place.first().map(|shard| &shard.namespace) else {
             continue;
         };
         let Some(namespace) = mesh.namespace(id).filter(|namespace| is_repaired(namespace)) else {
@@ -138,12 +138,12 @@ pub fn round(mesh: &MeshState, now_ms: u64, avoid: &MoveBackoff, loads: &Loads) 
         };
         let key = HoldersKey::of(mesh, namespace);
         previous.take_if(|(other, _)| *other != key);
-        let (_, takers) = previous.get_or_insert_with(|| {
+        let (_, candidates) = previous.get_or_insert_with(|| {
             let members = Members::of(mesh, namespace).keeping(&leaving);
             (key, Candidates::new(members, &avoided, loads))
         });
-        let mut shards: Vec<&Shard> = homeless.iter().filter_map(|id| mesh.shard(id)).collect();
-        if mesh.joined_count(namespace.service_name()) > 0 && is_starting_up(mesh, &takers.all, now_ms) {
+        let mut shards: Vec<&Shard> = to_place.iter().filter_map(|id| mesh.shard(id)).collect();
+        if mesh.joined_count(namespace.service_name()) > 0 && is_starting_up(mesh, &candidates.all, now_ms) {
             round.waiting += shards.extract_if(.., |shard| shard.owner.is_none()).count() as u64;
         }
         heaviest_first(&mut shards, loads);
@@ -151,7 +151,7 @@ pub fn round(mesh: &MeshState, now_ms: u64, avoid: &MoveBackoff, loads: &Loads) 
         place(
             mesh,
             namespace,
-            takers,
+            candidates,
             &shards,
             &mut projection,
             &mut scheduler,
@@ -201,8 +201,8 @@ fn end(mesh: &MeshState, loads: &Loads, shard: &Shard, now_ms: u64) -> Option<En
         ..
     } = shard.moving.as_ref()?;
     let end = match step {
-        _ if !keeps(mesh, to) || Readiness::of(loads, to) == Readiness::Stopping => StepEnd::Cancelled,
-        MoveStep::Stopping if !is_served(mesh, shard) => StepEnd::LeaseOver,
+        _ if !may_keep_shards(mesh, to) || Readiness::of(loads, to) == Readiness::Stopping => StepEnd::Cancelled,
+        MoveStep::Stopping if !has_serving_owner(mesh, shard) => StepEnd::LeaseOver,
         MoveStep::Preparing | MoveStep::Stopping if *deadline_ms <= now_ms => StepEnd::TimedOut,
         MoveStep::Preparing | MoveStep::Stopping => return None,
     };
@@ -264,38 +264,38 @@ enum Need {
 fn need(
     mesh: &MeshState,
     loads: &Loads,
-    takers: &Candidates,
+    candidates: &Candidates,
     shard: &Shard,
     scheduler: &mut MoveScheduler<'_>,
     round: &mut Round,
 ) -> Option<Need> {
-    let keeps = |peer: &PeerId| keeps(mesh, peer);
+    let may_keep_shards = |peer: &PeerId| may_keep_shards(mesh, peer);
     let stays = shard
         .owner
         .as_ref()
-        .is_some_and(|owner| keeps(owner) && !is_handing_over(loads, owner));
+        .is_some_and(|owner| may_keep_shards(owner) && !is_handing_over(loads, owner));
     match shard.status {
         ShardStatus::Active => {}
         ShardStatus::Moving => return None,
         // The shard stays with its owner, but a replica on a lost peer is still replaced.
         ShardStatus::Paused | ShardStatus::Disabled => {
             round.stuck += u64::from(!stays);
-            return (!shard.replicas.iter().all(keeps)).then_some(Need::Copies);
+            return (!shard.replicas.iter().all(may_keep_shards)).then_some(Need::Copies);
         }
     }
-    let able = takers.able;
-    let members = if is_served(mesh, shard) {
-        &takers.ready
+    let able = candidates.able;
+    let members = if has_serving_owner(mesh, shard) {
+        &candidates.ready
     } else {
-        &takers.all
+        &candidates.all
     };
-    let mut takers = members
+    let mut accepting = members
         .members
         .iter()
         .zip(&members.ids)
         .filter(|(member, _)| member.takes);
     if !stays {
-        let some = takers.next().is_some();
+        let some = accepting.next().is_some();
         let free = some && !scheduler.blocked && scheduler.running.lets_go(mesh, shard);
         scheduler.blocked |= some && !free && !scheduler.waits_for_slow(mesh, shard, None);
         round.stuck += u64::from(!some && !able);
@@ -303,7 +303,7 @@ fn need(
         return free.then_some(Need::Owner);
     }
     // If no other peer can take a replica, change nothing unless a current replica must go.
-    let settled = shard.replicas.iter().all(keeps) && takers.all(|(_, peer)| shard.involves(peer));
+    let settled = shard.replicas.iter().all(may_keep_shards) && accepting.all(|(_, peer)| shard.involves(peer));
     (!settled).then_some(Need::Copies)
 }
 
@@ -311,42 +311,43 @@ fn need(
 fn place(
     mesh: &MeshState,
     namespace: &Namespace,
-    takers: &Candidates,
-    homeless: &[&Shard],
+    candidates: &Candidates,
+    to_place: &[&Shard],
     projection: &mut Projection<'_>,
     scheduler: &mut MoveScheduler<'_>,
     round: &mut Round,
 ) {
     let loads = projection.loads();
-    let needs: Vec<(&Shard, Need)> = homeless
+    let needs: Vec<(&Shard, Need)> = to_place
         .iter()
-        .filter_map(|shard| need(mesh, loads, takers, shard, scheduler, round).map(|need| (*shard, need)))
+        .filter_map(|shard| need(mesh, loads, candidates, shard, scheduler, round).map(|need| (*shard, need)))
         .collect();
     if needs.is_empty() {
         return;
     }
     let (id, spec) = (&namespace.id, &namespace.spec);
-    let layout = LazyCell::new(|| layout(mesh, id, spec, takers.ready.clone(), Purpose::Repair));
-    let mut targets = Targets::new(mesh, id, spec, &takers.all, projection);
+    let layout = LazyCell::new(|| layout(mesh, id, spec, candidates.ready.clone(), Purpose::Repair));
+    let mut targets = Targets::new(mesh, id, spec, &candidates.all, projection);
     scheduler.blocked = false;
     for (shard, need) in needs {
         match need {
             Need::Owner if scheduler.blocked => round.waiting += 1,
             Need::Owner => {
                 // The strategy moves no shard off an owner that could keep it, as one that hands over could.
-                let by_strategy = !targets.is_measured && !shard.owner.as_ref().is_some_and(|owner| keeps(mesh, owner));
+                let by_strategy =
+                    !targets.is_measured && !shard.owner.as_ref().is_some_and(|owner| may_keep_shards(mesh, owner));
                 let proposed = by_strategy
                     .then(|| *layout.map.owners.get(shard.id.index as usize)?)
                     .flatten();
-                let Some(to) = proposed.or_else(|| targets.choose(shard, is_served(mesh, shard))) else {
+                let Some(to) = proposed.or_else(|| targets.choose(shard, has_serving_owner(mesh, shard))) else {
                     round.stuck += 1;
                     continue;
                 };
                 targets.add_move(shard, to);
-                begin_move(mesh, shard, &takers.all.ids[to], scheduler, round);
+                begin_move(mesh, shard, &candidates.all.ids[to], scheduler, round);
             }
             Need::Copies => {
-                let copies = layout.copies(shard, namespace.spec.replicas, |peer| keeps(mesh, peer));
+                let copies = layout.copies(shard, namespace.spec.replicas, |peer| may_keep_shards(mesh, peer));
                 if round.copies.len() < ROUND_MAX && copies != shard.replicas {
                     round.copies.push((shard.id.clone(), shard.meta.version, copies));
                 }
@@ -367,13 +368,13 @@ fn begin_move(mesh: &MeshState, shard: &Shard, to: &PeerId, scheduler: &mut Move
         round.waiting += 1;
         return;
     }
-    if is_first_placement(mesh, shard, to) {
+    if can_assign_without_move(mesh, shard, to) {
         round
             .begin
             .push((shard.id.clone(), shard.epoch, to.clone(), Cause::Placed));
         return;
     }
-    let cause = if is_served(mesh, shard) {
+    let cause = if has_serving_owner(mesh, shard) {
         Cause::Drained
     } else {
         Cause::Died

@@ -3,7 +3,7 @@
 
 use super::{
     by_load::{next_layout, ready},
-    shards::{Layout, Members, PlacementStatus, Purpose, keeps, layout, placement_status},
+    shards::{Layout, Members, PlacementStatus, Purpose, layout, may_keep_shards, placement_status},
     targets::Projection,
 };
 use crate::{
@@ -78,14 +78,14 @@ pub fn moved(mesh: &MeshState, namespace: &Namespace, target: &Target) -> MoveCo
 }
 
 fn owner_stays(mesh: &MeshState, shard: &Shard) -> bool {
-    shard.owner.as_ref().is_some_and(|owner| keeps(mesh, owner))
+    shard.owner.as_ref().is_some_and(|owner| may_keep_shards(mesh, owner))
 }
 
 /// Returns the peer that a shard should move to now, or `None` if it is in place or cannot move.
 fn bound_for<'a>(mesh: &MeshState, shard: &Shard, target: &'a Target) -> Option<&'a PeerId> {
     wanted_at(shard, target).filter(|to| {
         mesh.peer(to)
-            .is_some_and(|peer| placement_status(peer) == PlacementStatus::Takes)
+            .is_some_and(|peer| placement_status(peer) == PlacementStatus::AcceptsShards)
     })
 }
 

@@ -55,7 +55,7 @@ impl RunningMoves {
 
     /// Returns the usage of every limit that applies to moving a shard to a peer.
     #[must_use]
-    pub fn held_against(&self, mesh: &MeshState, shard: &Shard, to: &PeerId) -> Vec<LimitUsage> {
+    pub fn limit_usage(&self, mesh: &MeshState, shard: &Shard, to: &PeerId) -> Vec<LimitUsage> {
         let held = |rule, what, now, limit| LimitUsage { rule, what, now, limit };
         let of_peer = |peer: &PeerId| {
             let what = format!("moves of peer {peer}");

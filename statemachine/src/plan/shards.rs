@@ -41,9 +41,9 @@ impl Members {
         let mut found = Self::default();
         for peer in peers {
             let takes = match placement_status(peer) {
-                PlacementStatus::Takes => true,
-                PlacementStatus::Keeps => false,
-                PlacementStatus::Loses => continue,
+                PlacementStatus::AcceptsShards => true,
+                PlacementStatus::KeepsShards => false,
+                PlacementStatus::MustEvacuate => continue,
             };
             found.ids.push(peer.id.clone());
             found.members.push(Member {
@@ -89,8 +89,8 @@ impl Members {
     /// Returns the number of members that may become owners.
     pub(super) fn possible_owners(&self, spec: &NamespaceSpec) -> usize {
         let region = self.owner_region(spec);
-        let takers = self.members.iter().filter(|member| member.takes);
-        takers
+        let accepting = self.members.iter().filter(|member| member.takes);
+        accepting
             .filter(|member| region.is_none_or(|region| member.region == region))
             .count()
     }
@@ -116,41 +116,41 @@ pub fn about_to_drain(mesh: &MeshState) -> BTreeSet<&PeerId> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PlacementStatus {
     /// The peer accepts new shards.
-    Takes,
+    AcceptsShards,
     /// The peer keeps its shards, but accepts no new ones.
-    Keeps,
+    KeepsShards,
     /// The peer's shards must move elsewhere.
-    Loses,
+    MustEvacuate,
 }
 
 /// Derives a peer's eligibility from its status and its health.
 #[must_use]
 pub fn placement_status(peer: &Peer) -> PlacementStatus {
     match (peer.status, peer.health) {
-        (PeerStatus::Draining | PeerStatus::Drained, _) | (_, Health::Dead) => PlacementStatus::Loses,
-        (PeerStatus::Cordoned, _) | (_, Health::Suspect) => PlacementStatus::Keeps,
-        (PeerStatus::Active, _) if peer.is_starting() => PlacementStatus::Keeps,
+        (PeerStatus::Draining | PeerStatus::Drained, _) | (_, Health::Dead) => PlacementStatus::MustEvacuate,
+        (PeerStatus::Cordoned, _) | (_, Health::Suspect) => PlacementStatus::KeepsShards,
+        (PeerStatus::Active, _) if peer.is_starting() => PlacementStatus::KeepsShards,
         // A peer that never sent a heartbeat accepts shards too: by manual move, or if no peer sends any. See
         // `Members::selected`.
-        (PeerStatus::Active, Health::Unknown | Health::Alive) => PlacementStatus::Takes,
+        (PeerStatus::Active, Health::Unknown | Health::Alive) => PlacementStatus::AcceptsShards,
     }
 }
 
 /// Returns true if a peer may keep its shards.
 #[must_use]
-pub fn keeps(mesh: &MeshState, peer: &PeerId) -> bool {
+pub fn may_keep_shards(mesh: &MeshState, peer: &PeerId) -> bool {
     mesh.peer(peer)
-        .is_some_and(|peer| placement_status(peer) != PlacementStatus::Loses)
+        .is_some_and(|peer| placement_status(peer) != PlacementStatus::MustEvacuate)
 }
 
 /// Returns true if a shard has an owner that is neither dead nor starting.
-pub(super) fn is_served(mesh: &MeshState, shard: &Shard) -> bool {
+pub(super) fn has_serving_owner(mesh: &MeshState, shard: &Shard) -> bool {
     let owner = shard.owner.as_ref().and_then(|owner| mesh.peer(owner));
     owner.is_some_and(|owner| owner.health != Health::Dead && !owner.is_starting())
 }
 
 /// Returns true if a joined peer would be the shard's first owner. Nothing is handed over, so no move is needed.
-pub(crate) fn is_first_placement(mesh: &MeshState, shard: &Shard, to: &PeerId) -> bool {
+pub(crate) fn can_assign_without_move(mesh: &MeshState, shard: &Shard, to: &PeerId) -> bool {
     shard.owner.is_none() && mesh.peer(to).is_some_and(|peer| peer.joined.is_some())
 }
 
@@ -179,7 +179,8 @@ pub fn has_eligible_target(
         if !holders.include(peer) {
             continue;
         }
-        let takes = peer.id != *but && placement_status(peer) == PlacementStatus::Takes && !leaving.contains(&peer.id);
+        let takes =
+            peer.id != *but && placement_status(peer) == PlacementStatus::AcceptsShards && !leaving.contains(&peer.id);
         if takes && has_sent_heartbeat(peer) {
             return true;
         }
@@ -221,17 +222,17 @@ impl Layout {
         assign(wanted, namespace, spec, members, &before)
     }
 
-    /// Returns a shard's new replicas. `keeps` returns true for peers that may keep their shards. A moving shard is
+    /// Returns a shard's new replicas. `may_keep_shards` tests a current replica's peer. A moving shard is
     /// unchanged. A paused or disabled shard replaces only the replicas that cannot stay. If its owner is lost, the
     /// layout has promoted a replica, but the shard cannot move there yet.
     #[must_use]
-    pub fn copies(&self, shard: &Shard, replicas: u32, keeps: impl Fn(&PeerId) -> bool) -> Vec<PeerId> {
+    pub fn copies(&self, shard: &Shard, replicas: u32, may_keep_shards: impl Fn(&PeerId) -> bool) -> Vec<PeerId> {
         let placed = self.replicas(shard.id.index as usize);
         match shard.status {
             ShardStatus::Active => placed.cloned().collect(),
             ShardStatus::Moving => shard.replicas.clone(),
             ShardStatus::Paused | ShardStatus::Disabled => {
-                let kept = shard.replicas.iter().filter(|peer| keeps(peer));
+                let kept = shard.replicas.iter().filter(|peer| may_keep_shards(peer));
                 let mut copies: Vec<PeerId> = kept.cloned().collect();
                 if copies.len() < shard.replicas.len() {
                     let free = (replicas as usize).saturating_sub(copies.len());

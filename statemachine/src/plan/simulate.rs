@@ -282,15 +282,15 @@ fn compare(
     for shard in mesh.shards_of(id) {
         let index = shard.id.index;
         let at = index as usize;
-        let keeps = |peer: &PeerId| {
+        let may_keep_shards = |peer: &PeerId| {
             peers
                 .get(peer)
-                .is_some_and(|peer| placement_status(peer) != PlacementStatus::Loses)
+                .is_some_and(|peer| placement_status(peer) != PlacementStatus::MustEvacuate)
         };
         // Moving, paused and disabled shards stay with their owner.
         let stays = shard.status != ShardStatus::Active;
         let owner = if stays { shard.owner.as_ref() } else { after.owner(at) };
-        let replicas = after.copies(shard, spec.replicas, keeps);
+        let replicas = after.copies(shard, spec.replicas, may_keep_shards);
         let load = |loads: &mut BTreeMap<PeerId, (Load, Load)>, peer: &PeerId, add: fn(&mut (Load, Load))| {
             add(loads.entry(peer.clone()).or_default());
         };
@@ -314,13 +314,13 @@ fn compare(
         simulation.copied += new.count() as u64;
         simulation.unowned += u64::from(owner.is_none());
         let is_held = matches!(shard.status, ShardStatus::Paused | ShardStatus::Disabled);
-        simulation.held += u64::from(is_held && !shard.owner.as_ref().is_some_and(keeps));
+        simulation.held += u64::from(is_held && !shard.owner.as_ref().is_some_and(may_keep_shards));
         if owner != shard.owner.as_ref() {
             simulation.moved.push(SimulatedMove {
                 shard: index,
                 from: shard.owner.clone(),
                 to: owner.cloned(),
-                unavoidable: !shard.owner.as_ref().is_some_and(keeps),
+                unavoidable: !shard.owner.as_ref().is_some_and(may_keep_shards),
             });
         }
     }

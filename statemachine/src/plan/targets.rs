@@ -117,7 +117,7 @@ struct Candidate {
     in_region: bool,
     capacity: u64,
     holding: AssignedLoad,
-    /// The top of its band, and its limit of shards, once all homeless shards are placed.
+    /// The top of its band, and its limit of shards, once every shard that needs an owner has one.
     limit: AssignedLoad,
 }
 
@@ -186,16 +186,22 @@ impl<'a, 'l> Targets<'a, 'l> {
             is_region_stopping: region != preferred,
             best: Readiness::Stopping,
         };
-        let best = targets.takers().map(|(_, candidate)| candidate.readiness).min();
+        let best = targets
+            .eligible_candidates()
+            .map(|(_, candidate)| candidate.readiness)
+            .min();
         targets.best = best.unwrap_or(Readiness::Stopping);
         targets.set_limits(mesh, namespace);
         targets
     }
 
-    /// Divides all that the takers hold, and the namespace's homeless shards, among the takers.
+    /// Divides the eligible candidates' shards, and the namespace's shards that need an owner, among those candidates.
     fn set_limits(&mut self, mesh: &MeshState, namespace: &NamespaceId) {
         let (mut total, mut capacity) = (AssignedLoad::default(), 0_u128);
-        for (_, candidate) in self.takers().filter(|(_, candidate)| candidate.readiness == self.best) {
+        for (_, candidate) in self
+            .eligible_candidates()
+            .filter(|(_, candidate)| candidate.readiness == self.best)
+        {
             total.load += candidate.holding.load;
             total.shards += candidate.holding.shards;
             capacity += u128::from(candidate.capacity);
@@ -224,7 +230,7 @@ impl<'a, 'l> Targets<'a, 'l> {
         }
     }
 
-    fn takers(&self) -> impl Iterator<Item = (usize, &Candidate)> {
+    fn eligible_candidates(&self) -> impl Iterator<Item = (usize, &Candidate)> {
         let all = self.candidates.iter().enumerate();
         all.filter(|(index, candidate)| candidate.in_region && self.members.members[*index].takes)
     }
@@ -241,8 +247,8 @@ impl<'a, 'l> Targets<'a, 'l> {
     }
 
     /// Returns the member that is emptiest with the shard. A holder of a copy goes first, if it stays within its band.
-    pub fn choose(&self, shard: &Shard, is_served: bool) -> Option<usize> {
-        if self.best == Readiness::Stopping || (is_served && (self.is_region_stopping || !self.best.takes())) {
+    pub fn choose(&self, shard: &Shard, has_serving_owner: bool) -> Option<usize> {
+        if self.best == Readiness::Stopping || (has_serving_owner && (self.is_region_stopping || !self.best.takes())) {
             return None;
         }
         let load = self.projection.loads.shard(&shard.id);
@@ -252,7 +258,9 @@ impl<'a, 'l> Targets<'a, 'l> {
             .filter_map(|peer| self.members.index(peer))
             .collect();
         let members = &self.members.members;
-        let ready = self.takers().filter(|(_, candidate)| candidate.readiness == self.best);
+        let ready = self
+            .eligible_candidates()
+            .filter(|(_, candidate)| candidate.readiness == self.best);
         let best = ready.min_by_key(|(index, candidate)| {
             let Candidate { holding, limit, .. } = candidate;
             let in_zone_of_copy = self.spreads_over_zones

@@ -7,7 +7,7 @@ use crate::{
     MeshState, NamespaceId, PeerId, Stamp,
     plan::{
         holders::Holders,
-        shards::{PlacementStatus, about_to_drain, keeps, placement_status},
+        shards::{PlacementStatus, about_to_drain, may_keep_shards, placement_status},
     },
     record::{
         Cause, Guardrail, GuardrailRule, Health, Namespace, NamespacePhase, Peer, PlanPurpose, PlannedMove, Shard,
@@ -63,13 +63,13 @@ impl<'a> Eligibility<'a> {
         });
         let target = mesh.peer(&planned.to).filter(|peer| {
             holders.include(peer)
-                && placement_status(peer) == PlacementStatus::Takes
+                && placement_status(peer) == PlacementStatus::AcceptsShards
                 && !self.about_to_drain.contains(&peer.id)
         });
         let target = target.ok_or(Obstacle::Skip(SkipReason::TargetUnavailable))?;
         // A rollback restores an earlier placement, so the rules for choosing a new one do not apply.
         let (chosen, for_load) = (self.purpose != PlanPurpose::Rollback, self.purpose == PlanPurpose::Load);
-        let reason = if !keeps(mesh, &planned.from) {
+        let reason = if !may_keep_shards(mesh, &planned.from) {
             SkipReason::SourceLeaving
         } else if healthy_copies(mesh, shard) < policy.healthy_copies_min {
             SkipReason::HealthyCopies

@@ -44,7 +44,8 @@ pub use self::{
     mesh::Mesh,
     namespace::{HandOff, Namespace, NamespacePhase, NamespacePolicy, NamespaceSpec, Ownership, StrategyKind, Target},
     operation::{
-        Deadline, Operation, OperationKind, OperationState, Phase, Selected, SelectedState, Selection, Step, Terms,
+        Deadline, Operation, OperationKind, OperationOptions, OperationState, Phase, Selected, SelectedState,
+        Selection, Step,
     },
     peer::{ATTRIBUTES_MAX, Health, Peer, PeerSpec, PeerStatus, WEIGHT_DEFAULT, check_attribute_key, check_attributes},
     plan::{

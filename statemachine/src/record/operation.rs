@@ -87,7 +87,7 @@ impl Selection {
 
 /// Options and timing of an operation. All fields are from feature level 2 on.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Terms {
+pub struct OperationOptions {
     /// The time at which it fails if it has not ended.
     pub deadline: Option<Deadline>,
     /// True if it does not wait for shards that cannot be moved.
@@ -199,7 +199,7 @@ pub struct Operation {
     pub meta: Meta,
     /// Its options and timing. They are encoded separately: see `Stored`.
     #[serde(skip)]
-    pub terms: Terms,
+    pub terms: OperationOptions,
 }
 
 impl Operation {

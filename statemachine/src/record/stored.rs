@@ -5,8 +5,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Approval, Certificate, Checkpoint, Cluster, Config, Joined, Mesh, Namespace, Operation, Ownership, Peer, Plan,
-    PlanBodyRecord, RebalancePolicy, Rebalancer, Record, Revocation, Session, Shard, Terms, Topology,
+    Approval, Certificate, Checkpoint, Cluster, Config, Joined, Mesh, Namespace, Operation, OperationOptions,
+    Ownership, Peer, Plan, PlanBodyRecord, RebalancePolicy, Rebalancer, Record, Revocation, Session, Shard, Topology,
 };
 use crate::ServiceId;
 
@@ -26,7 +26,7 @@ pub(super) enum Stored {
     /// Level 2: a peer with [`Peer::status_reason`].
     PeerWithReason(Arc<Peer>, String),
     /// Level 2: an operation with [`Operation::terms`].
-    OperationWithTerms(Arc<Operation>, Terms),
+    OperationWithTerms(Arc<Operation>, OperationOptions),
     /// Level 2.
     Approval(Arc<Approval>),
     /// Level 2.
@@ -72,7 +72,7 @@ impl From<Record> for Stored {
                     None => Self::Peer(record),
                 }
             }
-            Record::Operation(record) if record.terms != Terms::default() => {
+            Record::Operation(record) if record.terms != OperationOptions::default() => {
                 let terms = record.terms.clone();
                 Self::OperationWithTerms(record, terms)
             }
@@ -168,7 +168,7 @@ impl TryFrom<Stored> for Record {
                 Arc::make_mut(&mut record).balanced_ms = Some(balanced_ms);
                 Self::Shard(record)
             }
-            Stored::OperationWithTerms(_, terms) if terms == Terms::default() => {
+            Stored::OperationWithTerms(_, terms) if terms == OperationOptions::default() => {
                 return Err("an operation with terms has none");
             }
             Stored::OperationWithTerms(mut record, terms) => {

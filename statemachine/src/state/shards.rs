@@ -234,7 +234,7 @@ impl MeshState {
 
     /// Returns the number of shards that a peer owns, holds as a replica, or is about to own.
     #[must_use]
-    pub fn seats(&self, peer: &PeerId) -> u64 {
+    pub fn shards_assigned(&self, peer: &PeerId) -> u64 {
         self.shards_owned(peer) + self.shards_copied(peer) + self.shards_coming(peer)
     }
 

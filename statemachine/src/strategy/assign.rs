@@ -121,7 +121,7 @@ pub fn assign_while<S: Strategy>(
             .filter(|copy| **copy != member)
             .all(|copy| !strategy.conflict(*copy, member))
     };
-    map.owners = owners.settle(quiet, |_, _| true)?;
+    map.owners = owners.fill_all(quiet, |_, _| true)?;
     let apart = |shard: usize, member: usize| map.owners[shard].is_none_or(|owner| !strategy.conflict(owner, member));
     let another = |shard: usize, member: usize| map.owners[shard] != Some(member);
     let mut kept = vec![None; shards.len() * replicas];
@@ -137,7 +137,7 @@ pub fn assign_while<S: Strategy>(
     }
     let mut copies = Layer::new(wanted, strategy, shards, &holders, replicas, weights.collect());
     copies.keep(&kept, copy_stays, apart);
-    map.replicas = copies.settle(apart, another)?;
+    map.replicas = copies.fill_all(apart, another)?;
     Some(map)
 }
 
@@ -229,7 +229,7 @@ impl<'a, S: Strategy> Layer<'a, S> {
 
     /// Fills all seats. Prefers members that pass `apart`, and falls back to any that pass `another`. Returns `None`
     /// once `wanted` is false.
-    fn settle(
+    fn fill_all(
         &mut self,
         apart: impl Fn(usize, usize) -> bool,
         another: impl Fn(usize, usize) -> bool,

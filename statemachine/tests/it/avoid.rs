@@ -1,4 +1,4 @@
-//! Target selection (S11, M11): peers get no shards if they refuse moves, never respond, or send no heartbeats while
+//! Target selection: peers get no shards if they refuse moves, never respond, or send no heartbeats while
 //! others do.
 
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ use meshkit_statemachine::{
 };
 
 use crate::{
-    shards::{move_to, observe, orders, settle, shard_id, simulate, world},
+    shards::{move_to, observe, orders, reconcile_until_idle, shard_id, simulate, world},
     world::{World, peer_id},
 };
 
@@ -39,7 +39,7 @@ impl Leader {
     /// Runs one pass. The peer `odd` responds as given, and all others acknowledge.
     fn pass(&mut self, world: &mut World, odd: &PeerId, response: Response) -> Round {
         let mesh = world.state.mesh.clone();
-        self.avoid.look(&mesh, world.now_ms);
+        self.avoid.update_backoffs(&mesh, world.now_ms);
         let round = reconcile::round(&mesh, world.now_ms, &self.avoid, &Loads::default());
         self.avoid.expect(&mesh, &round.begin);
         for (_, _, to, _) in &round.begin {
@@ -111,7 +111,7 @@ fn refused_shards_go_elsewhere_and_the_target_is_avoided() {
     drain(&mut world, 1);
     let mut leader = Leader::default();
     leader.passes(&mut world, &odd, Response::Failed, 60);
-    assert_eq!(world.state.mesh.seats(&peer_id(1)), 0);
+    assert_eq!(world.state.mesh.shards_assigned(&peer_id(1)), 0);
     assert_eq!(world.state.mesh.shards_owned(&odd), had);
     let begun = leader.begun(&odd);
     assert!((1..=17).contains(&begun), "{begun}");
@@ -134,7 +134,7 @@ fn only_target_is_retried_with_backoff_until_it_accepts() {
         (0, world.state.mesh.shards_owned(&peer_id(1)))
     );
     leader.passes(&mut world, &odd, Response::Ready, 310);
-    assert_eq!(world.state.mesh.seats(&peer_id(1)), 0);
+    assert_eq!(world.state.mesh.shards_assigned(&peer_id(1)), 0);
     world.state.mesh.recount(&mut |_| true).unwrap();
 }
 
@@ -149,7 +149,7 @@ fn unresponsive_target_delays_only_one_step_and_one_shard() {
     let left = world.state.mesh.shards_owned(&peer_id(1));
     assert!(left <= 1, "{left}");
     leader.passes(&mut world, &odd, Response::Nothing, 130);
-    assert_eq!(world.state.mesh.seats(&peer_id(1)), 0);
+    assert_eq!(world.state.mesh.shards_assigned(&peer_id(1)), 0);
     let begun = leader.begun(&odd);
     assert!((1..=20).contains(&begun), "{begun}");
 }
@@ -164,7 +164,7 @@ fn peer_without_heartbeats_gets_no_shards_if_others_send_them() {
     }
     let silent = peer_id(3);
     let mesh = &world.state.mesh;
-    let had = mesh.seats(&silent);
+    let had = mesh.shards_assigned(&silent);
     let node = Node {
         id: PeerId::new("new").unwrap(),
         weight: None,
@@ -199,13 +199,13 @@ fn peer_without_heartbeats_gets_no_shards_if_others_send_them() {
     let noted = |to: &PeerId| checks(to).iter().any(|measured| measured.contains("was never heard"));
     assert!(noted(&silent) && !(0..3).any(|peer| noted(&peer_id(peer))));
     drain(&mut world, 1);
-    settle(&mut world, |_| true);
-    assert_eq!(world.state.mesh.seats(&peer_id(1)), 0);
-    assert_eq!(world.state.mesh.seats(&silent), had);
+    reconcile_until_idle(&mut world, |_| true);
+    assert_eq!(world.state.mesh.shards_assigned(&peer_id(1)), 0);
+    assert_eq!(world.state.mesh.shards_assigned(&silent), had);
     world.run(observe(&silent, Health::Unknown, Health::Alive)).unwrap();
     drain(&mut world, 2);
-    settle(&mut world, |_| true);
-    assert!(world.state.mesh.seats(&silent) > had);
+    reconcile_until_idle(&mut world, |_| true);
+    assert!(world.state.mesh.shards_assigned(&silent) > had);
 }
 
 #[test]
@@ -223,8 +223,8 @@ fn drain_moves_replicas_of_held_shards_but_not_their_owners() {
     };
     let before = owners(&world);
     drain(&mut world, 2);
-    settle(&mut world, |_| true);
-    assert_eq!(world.state.mesh.seats(&going), 0);
+    reconcile_until_idle(&mut world, |_| true);
+    assert_eq!(world.state.mesh.shards_assigned(&going), 0);
     assert_eq!(owners(&world), before);
     for (id, status) in copied.iter().zip([ShardStatus::Paused, ShardStatus::Disabled]) {
         let shard = world.state.mesh.shard(id).unwrap();
@@ -255,7 +255,7 @@ fn held_shard_with_a_lost_owner_keeps_its_remaining_replica() {
     world.run(observe(&owner, Health::Alive, Health::Suspect)).unwrap();
     world.run(observe(&owner, Health::Suspect, Health::Dead)).unwrap();
     drain(&mut world, 2);
-    settle(&mut world, |peer| *peer != owner);
+    reconcile_until_idle(&mut world, |peer| *peer != owner);
     let after = world.state.mesh.shard(&id).unwrap();
     assert_eq!((&after.owner, after.replicas.len()), (&before.owner, 2));
     assert!(after.replicas.contains(&left) && !after.replicas.contains(&going));

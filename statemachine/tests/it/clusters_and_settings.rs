@@ -1,4 +1,4 @@
-//! M1: rules and rejections for cluster descriptors, settings and the history floor.
+//! Rules and rejections for cluster descriptors, settings and the history floor.
 
 use meshkit_statemachine::{
     ApplyCluster, ClusterId, Command, DemoteCluster, Event, Outcome, PromoteCluster, Rejection, Revision,

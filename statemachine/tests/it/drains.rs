@@ -1,4 +1,4 @@
-//! Drains with deadlines or force, and multi-peer drains (M5, M11). The concurrency limit always holds, and every way
+//! Drains with deadlines or force, and multi-peer drains. The concurrency limit always holds, and every way
 //! of ending a drain leaves each peer in an intended status.
 
 use meshkit_statemachine::{

@@ -1,4 +1,4 @@
-//! M1, M2, M5: the effects and rejections of each command.
+//! The effects and rejections of each command.
 
 use meshkit_statemachine::{
     AdvanceDrain, ApplyOutcome, CancelOperation, CheckpointAudit, Command, Conditions, CordonPeer, DeregisterPeer,

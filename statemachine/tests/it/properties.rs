@@ -1,5 +1,4 @@
-//! Properties over random histories: determinism, dry runs, retries, and rebuilding in another cluster (M2, M6, F1,
-//! X1).
+//! Properties over random histories: determinism, dry runs, retries, and rebuilding in another cluster.
 
 use meshkit_statemachine::{
     AdvanceDrain, ApplyCluster, ApplyOutcome, BeginSession, CancelOperation, ClusterId, Command, CordonPeer,

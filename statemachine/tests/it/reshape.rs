@@ -1,4 +1,4 @@
-//! Reshaping a namespace (S1, S6). The result matches the simulation, stays within the move limit, and can be
+//! Reshaping a namespace. The result matches the simulation, stays within the move limit, and can be
 //! cancelled.
 
 use meshkit_statemachine::{
@@ -11,7 +11,7 @@ use meshkit_statemachine::{
 };
 
 use crate::{
-    shards::{finish, move_to, observe, orders, settle, shard, simulate, spec, world},
+    shards::{finish, move_to, observe, orders, reconcile_until_idle, shard, simulate, spec, world},
     world::{World, peer_id, register},
 };
 
@@ -321,7 +321,7 @@ fn removing_peers_produces_the_simulated_map() {
     let going: Vec<PeerId> = (6..9).map(peer_id).collect();
     // One remaining peer has just returned, and holds nothing.
     world.run(Command::DrainPeer(DrainPeer { id: peer_id(1) })).unwrap();
-    settle(&mut world, |_| true);
+    reconcile_until_idle(&mut world, |_| true);
     world.run(UndrainPeer { id: peer_id(1) }.into()).unwrap();
     let scenario = Scenario {
         without: going.clone(),
@@ -340,7 +340,7 @@ fn removing_peers_produces_the_simulated_map() {
     for peer in &going {
         world.run(Command::DrainPeer(DrainPeer { id: peer.clone() })).unwrap();
     }
-    settle(&mut world, |_| true);
+    reconcile_until_idle(&mut world, |_| true);
     assert_eq!(owners(&world), expected);
 }
 
@@ -372,7 +372,7 @@ fn peer_queued_for_a_drain_gets_no_shards() {
     let operation = world.state.mesh.operations_before(None).next().unwrap().id.clone();
     let advance = AdvanceDrainPeers { operation, round: 0 };
     world.run(advance.into()).unwrap();
-    settle(&mut world, |_| true);
+    reconcile_until_idle(&mut world, |_| true);
     assert_eq!(held(&world, 6), 0);
     assert_eq!((held(&world, 7), held(&world, 8)), before);
 }

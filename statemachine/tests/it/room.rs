@@ -1,4 +1,4 @@
-//! Concurrency limits on moves (S11). Apply accepts all planned moves, a drain reports its progress, and impossible
+//! Concurrency limits on moves. Apply accepts all planned moves, a drain reports its progress, and impossible
 //! moves are not planned.
 
 use meshkit_statemachine::{

@@ -1,4 +1,4 @@
-//! Namespaces, shards and moves (S1): effects, rejections, and exclusive ownership of each shard.
+//! Namespaces, shards and moves: effects, rejections, and exclusive ownership of each shard.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -203,10 +203,10 @@ fn namespace_is_created_in_batches_and_deleted() {
     finish_deleting(&mut world);
     assert_eq!(world.state.mesh.shard_count(), 0);
     assert!(world.state.mesh.namespace(&orders()).is_none());
-    assert!((0..4).all(|peer| world.state.mesh.seats(&peer_id(peer)) == 0));
+    assert!((0..4).all(|peer| world.state.mesh.shards_assigned(&peer_id(peer)) == 0));
 }
 
-/// S3: a token that a peer or its data still holds is lower than every token of a recreated namespace.
+/// A token that a peer or its data still holds is lower than every token of a recreated namespace.
 #[test]
 fn recreated_namespace_has_higher_tokens() {
     let mut world = world(3, 4, 0, HandOff::Exclusive);
@@ -227,7 +227,7 @@ fn recreated_namespace_has_higher_tokens() {
     );
 }
 
-/// S3: a partitioned peer serves until its lease expires, even if the namespace was deleted.
+/// A partitioned peer serves until its lease expires, even if the namespace was deleted.
 #[test]
 fn deleted_namespace_keeps_its_name_until_leases_expire() {
     let mut world = world(3, 4, 0, HandOff::Exclusive);
@@ -533,7 +533,7 @@ pub fn reconcile(world: &mut World, acknowledges: impl Fn(&PeerId) -> bool) -> b
     !idle || !moving.is_empty()
 }
 
-pub fn settle(world: &mut World, acknowledges: impl Fn(&PeerId) -> bool) {
+pub fn reconcile_until_idle(world: &mut World, acknowledges: impl Fn(&PeerId) -> bool) {
     for _ in 0..200 {
         if !reconcile(world, &acknowledges) {
             return;
@@ -555,12 +555,12 @@ fn a_drain_moves_everything_that_the_peer_holds() {
             }
         }
         let going = peer_id(2);
-        let held = world.state.mesh.seats(&going);
+        let held = world.state.mesh.shards_assigned(&going);
         assert!(held > 60, "{held}");
         world.run(DrainPeer { id: going.clone() }.into()).unwrap();
-        settle(&mut world, |_| true);
+        reconcile_until_idle(&mut world, |_| true);
         let mesh = &world.state.mesh;
-        assert_eq!(mesh.seats(&going), 0);
+        assert_eq!(mesh.shards_assigned(&going), 0);
         assert!(
             mesh.shards_of(&orders())
                 .all(|shard| shard.owner.is_some() && shard.replicas.len() == 1)
@@ -586,7 +586,7 @@ fn missing_replicas_are_placed_once_a_peer_is_available() {
     for peer in 1..4 {
         world.run(register(peer)).unwrap();
     }
-    settle(&mut world, |_| true);
+    reconcile_until_idle(&mut world, |_| true);
     let mesh = &world.state.mesh;
     assert!(mesh.shards_of(&orders()).all(|shard| shard.replicas.len() == 2));
     mesh.recount(&mut |_| true).unwrap();
@@ -627,9 +627,9 @@ fn shards_of_a_dead_peer_go_to_their_replicas() {
     );
     world.run(observe(&dead, Health::Suspect, Health::Dead)).unwrap();
     // A dead peer acknowledges nothing.
-    settle(&mut world, |peer| *peer != dead);
+    reconcile_until_idle(&mut world, |peer| *peer != dead);
     let mesh = &world.state.mesh;
-    assert_eq!(mesh.seats(&dead), 0);
+    assert_eq!(mesh.shards_assigned(&dead), 0);
     let lost: Vec<&Shard> = before
         .iter()
         .filter(|shard| shard.owner.as_ref() == Some(&dead))
@@ -662,7 +662,7 @@ fn unacknowledged_move_times_out() {
         .is_idle()
     );
     world.now_ms += 60_000;
-    settle(&mut world, |_| false);
+    reconcile_until_idle(&mut world, |_| false);
     assert_eq!(
         (shard(&world, 0).owner, shard(&world, 0).status),
         (owner, ShardStatus::Active)

@@ -1,4 +1,4 @@
-//! Strategies fill every seat, bound the loads, move no more than needed, and are deterministic (S1, S4).
+//! Strategies fill every seat, bound the loads, move no more than needed, and are deterministic.
 
 use std::cell::Cell;
 

@@ -99,7 +99,7 @@ fn drain_detail_names_held_shards_and_unresponsive_peers() {
     assert_eq!(noted.active_step(), Some(1), "no step is finished by it");
     assert_eq!(noted.terms.waiting_since_wall_ms, Some(world.now_ms));
     // An update with an unchanged detail is rejected, and the controller does not propose one.
-    assert_eq!(drain::noted(&world.state.mesh, &noted), None);
+    assert_eq!(drain::progress_update(&world.state.mesh, &noted), None);
     assert_eq!(world.run(advance(&world)).unwrap_err().code(), "peer_owns_shards");
 
     for id in &moving {
@@ -154,7 +154,7 @@ fn drain_does_not_advance_until_replicas_have_moved() {
     assert_eq!(operation(&world).detail, waits);
     assert_eq!(world.run(advance(&world)).unwrap_err().code(), "peer_owns_shards");
     let before = operation(&world);
-    assert_eq!(drain::noted(&world.state.mesh, &before), None);
+    assert_eq!(drain::progress_update(&world.state.mesh, &before), None);
     let copies = copied.iter().map(|id| {
         let shard = shard(&world, id.index);
         let mut others = [peer_id(0), peer_id(2)].into_iter();
@@ -163,7 +163,7 @@ fn drain_does_not_advance_until_replicas_have_moved() {
     });
     let copies = copies.collect();
     world.run(PlaceCopies { copies }.into()).unwrap();
-    assert_eq!(world.state.mesh.seats(&peer_id(1)), 0);
+    assert_eq!(world.state.mesh.shards_assigned(&peer_id(1)), 0);
     let detail = operation(&world).detail;
     assert!(detail.starts_with("owns nothing; gives data planes time"), "{detail}");
     world.run(advance(&world)).unwrap();

@@ -94,8 +94,8 @@ fn paths(samples: &Samples, _: &mut Rng, bytes: &[u8]) {
 
 /// Fuzzes the body of a random method that has one.
 fn bodies(_: &Samples, rng: &mut Rng, bytes: &[u8]) {
-    let takers: Vec<&Method> = methods::all().iter().filter(|method| method.http.body).collect();
-    let method = *rng.pick(&takers);
+    let with_body: Vec<&Method> = methods::all().iter().filter(|method| method.http.body).collect();
+    let method = *rng.pick(&with_body);
     let body = Bytes::copy_from_slice(bytes);
     if let Ok(message) = rest::request_message(method, &[], None, &body) {
         let message = prost_reflect::DynamicMessage::decode(method.input.clone(), message.as_slice());

@@ -1,4 +1,4 @@
-//! Every failed precondition reports its rule, the measured value, the limit and a hint (R3, M5).
+//! Every failed precondition reports its rule, the measured value, the limit and a hint.
 
 #[path = "../../../../statemachine/tests/it/rejection_samples.rs"]
 mod rejection_samples;

@@ -229,7 +229,7 @@ async fn an_unchanged_page_is_not_sent_again() {
     }
 }
 
-/// S5: a cached page equals a freshly built one after any change.
+/// A cached page equals a freshly built one after any change.
 #[tokio::test]
 async fn cached_page_reflects_later_changes() {
     let world = populated().await;

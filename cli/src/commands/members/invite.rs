@@ -109,7 +109,7 @@ fn show(app: &mut App<'_>, invited: &Invitation) -> Result<(), Failure> {
         Format::Name => format!("node/{}\n", invited.node),
         Format::Table | Format::Wide => {
             let until = time::rfc3339(invited.expires_at.as_ref());
-            app.tell(&format!(
+            app.note_if_terminal(&format!(
                 "node {} is invited until {until}; this token is shown only once",
                 invited.node
             ));

@@ -124,7 +124,7 @@ async fn explain_owners(app: &mut App<'_>, client: &Client, created: &CreateName
     }
     let (service, selector) = (&created.service, created.selector.as_str());
     if !service.is_empty() {
-        app.tell(&format!(
+        app.note_if_terminal(&format!(
             "its shards get owners as processes join; `meshkit-node certs token --service {service}` issues their credential"
         ));
         return;

@@ -99,13 +99,13 @@ async fn drain_one(
         let answer = mutation::peer(app, client, id, args, Effect::Changed("draining"), call).await?;
         let operation = answer.message.operation;
         if !operation.is_empty() && !args.dry_run {
-            app.tell(&format!("follow it with `mesh operations watch {}`", clean(&operation)));
+            app.note_if_terminal(&format!("follow it with `mesh operations watch {}`", clean(&operation)));
         }
         return Ok(());
     }
     let peer = client.drain_peer(request).await?.message;
     if !peer.operation.is_empty() && peer.status() != Status::Drained {
-        app.tell(&format!(
+        app.note_if_terminal(&format!(
             "{} is {}, operation {}",
             clean(id),
             word(peer.status().as_str_name()),

@@ -48,7 +48,7 @@ pub async fn run(
         return wait::goal(&operation);
     }
     mutation::show_operation(app, &operation, false)?;
-    app.tell(&format!(
+    app.note_if_terminal(&format!(
         "follow it with `mesh operations watch {}`",
         clean(&operation.id)
     ));

@@ -49,7 +49,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let call = || client.patch_peer(request.clone());
     let answer = mutation::peer(app, &client, &args.id, &args.mutation, Effect::Changed("changed"), call).await?;
     if places_shards && !args.mutation.dry_run && !answer.meta.replayed {
-        app.tell(
+        app.note_if_terminal(
             "shards stay with their owners until their namespace is reshaped: `mesh shards simulate` shows what would \
              move, `mesh namespaces reshape NAME` moves it",
         );

@@ -64,7 +64,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         let done = if moving { "moving to" } else { "moved to" };
         mutation::show(app, &answer, Effect::Changed(&format!("{done} {}", args.to)))?;
         if moving {
-            app.tell(&format!("follow it with `mesh shards watch {} --snapshot`", args.shard));
+            app.note_if_terminal(&format!("follow it with `mesh shards watch {} --snapshot`", args.shard));
         }
         return Ok(());
     }

@@ -51,7 +51,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         Some(out) if out.exists() => return Err(already_exists(out)),
         Some(_) | None => None,
     };
-    app.tell("querying the mesh");
+    app.note_if_terminal("querying the mesh");
     let status = read_local::<GetStatus>(&client, GetStatusRequest {}).await;
     let mesh = match &status {
         Ok(status) => status.mesh.clone(),
@@ -202,7 +202,7 @@ async fn collect_nodes(
 ) -> Result<(), Failure> {
     let count = nodes.len();
     for (at, node) in nodes.into_iter().enumerate() {
-        app.tell(&format!("querying node {} ({} of {count})", node.id, at + 1));
+        app.note_if_terminal(&format!("querying node {} ({} of {count})", node.id, at + 1));
         let report = crate::nodes::ask::<GetNodeReport>(client, &node, GetNodeReportRequest {}, NODE_WITHIN).await;
         let error = match report {
             Ok(report) => {
@@ -214,7 +214,7 @@ async fn collect_nodes(
             }
             Err(error) if error.exit_code() == 4 => return Err(error.into()),
             Err(error) => {
-                app.tell(&format!("node {} did not respond: {}", node.id, error.detail()));
+                app.note_if_terminal(&format!("node {} did not respond: {}", node.id, error.detail()));
                 bundle.missing(&format!("nodes/{}", node.id), &describe(&error));
                 Some(describe(&error))
             }

@@ -248,7 +248,7 @@ impl<'a> PeerWrite<'a> {
             let verdict = mesh
                 .idempotency
                 .judge(&unit.origin.actor, key, view.stamp.mesh_time_ms, mesh.settings());
-            matches!(verdict, Verdict::Seen(_))
+            matches!(verdict, Verdict::Duplicate(_))
         });
         if mesh.contains(unit.position) || is_current(self.after) {
             return Err(ImportVerdict::AlreadyApplied);

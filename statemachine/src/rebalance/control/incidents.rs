@@ -60,9 +60,12 @@ impl Incidents {
         let dead = peers()
             .filter(|peer| peer.health == Health::Dead)
             .flat_map(|peer| mesh.owned_by(&peer.id));
-        self.throttles = homeless(seen, GuardrailRule::RepairFirst, leaving);
-        self.throttles
-            .extend(homeless(seen, GuardrailRule::Unowned, dead.chain(mesh.unowned())));
+        self.throttles = count_shards_to_place(seen, GuardrailRule::RepairFirst, leaving);
+        self.throttles.extend(count_shards_to_place(
+            seen,
+            GuardrailRule::Unowned,
+            dead.chain(mesh.unowned()),
+        ));
         self.throttles.extend(silence(seen));
 
         self.last_ms.retain(|id, _| mesh.namespace(id).is_some());
@@ -96,12 +99,12 @@ impl Incidents {
 /// Returns true if a peer is dead, draining, drained or stopping.
 pub(super) fn is_leaving(seen: &Observation<'_>, peer: &Peer) -> bool {
     let condition = seen.reports.get(&peer.id).map(|heard| heard.report.condition);
-    placement_status(peer) == PlacementStatus::Loses
+    placement_status(peer) == PlacementStatus::MustEvacuate
         || matches!(condition, Some(Condition::HandingOver | Condition::Leaving))
 }
 
 /// Counts shards that need a new owner, by pool. Shards that cannot move are left out: they would block plans forever.
-fn homeless<'a>(
+fn count_shards_to_place<'a>(
     seen: &Observation<'_>,
     rule: GuardrailRule,
     shards: impl Iterator<Item = &'a ShardId>,

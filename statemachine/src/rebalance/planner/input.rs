@@ -114,7 +114,7 @@ impl<'a> Input<'a> {
                 share: estimate.share,
                 count_max: (estimate.count_share * count_max_percent / 100).max(1),
                 takes: estimate.takes()
-                    && placement_status(entry.record) == PlacementStatus::Takes
+                    && placement_status(entry.record) == PlacementStatus::AcceptsShards
                     && !self.request.avoided.contains_key(id),
                 due: false,
             });

@@ -312,7 +312,7 @@ impl Simulation {
             }
         }
         let (mesh, leader) = (&self.world.state.mesh, &mut self.leader);
-        leader.avoid.look(mesh, self.world.now_ms);
+        leader.avoid.update_backoffs(mesh, self.world.now_ms);
         let round = reconcile::round(mesh, self.world.now_ms, &leader.avoid, &leader.loads.smoothed);
         let begin = round.moves(mesh, usize::MAX).into_iter().map(Command::from);
         for command in round.end.into_iter().map(Command::from).chain(begin) {

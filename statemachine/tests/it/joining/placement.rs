@@ -26,7 +26,7 @@ fn peers_that_start_together_share_owners_and_replicas_without_moves() {
     assert_eq!(world.state.mesh.unowned_count(), 0);
     repair(world);
     assert_eq!(
-        [0, 1, 2].map(|peer| world.state.mesh.seats(&peer_id(peer))),
+        [0, 1, 2].map(|peer| world.state.mesh.shards_assigned(&peer_id(peer))),
         [100, 100, 0]
     );
     assert!((45..=55).contains(&world.state.mesh.shards_owned(&peer_id(0))));

@@ -95,6 +95,6 @@ proptest! {
             }
         }
         leader.kill(3);
-        prop_assert_eq!(leader.settle()[3], 0);
+        prop_assert_eq!(leader.run_until_idle()[3], 0);
     }
 }

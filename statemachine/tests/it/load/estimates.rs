@@ -111,7 +111,7 @@ fn shards_of_a_peer_that_died_before_measuring_them_count_as_average() {
         leader.report(&[10, 10]);
     }
     leader.kill(2);
-    assert_eq!(leader.settle(), [15, 15, 0]);
+    assert_eq!(leader.run_until_idle(), [15, 15, 0]);
     assert_eq!(peer_loads(&leader.loads().smoothed), [15, 15, 0]);
 }
 

@@ -45,7 +45,7 @@ fn hand_over_spreads_shards_evenly_at_levels_2_and_3() {
         assert!(leader.round().is_idle());
         leader.report_condition(2, Condition::HandingOver);
         assert_eq!(leader.round().begin[0].3, Cause::Drained);
-        assert_eq!(leader.settle(), [80, 80, 0, 80, 80]);
+        assert_eq!(leader.run_until_idle(), [80, 80, 0, 80, 80]);
     }
 }
 
@@ -63,7 +63,7 @@ fn hand_over_is_stuck_if_no_peer_is_ready_or_the_remaining_shards_are_paused() {
     }
     leader.report_condition(1, Condition::Ready);
     assert!(!leader.is_stuck(0));
-    assert_eq!(leader.settle(), [1, 5]);
+    assert_eq!(leader.run_until_idle(), [1, 5]);
     assert!(leader.is_stuck(0));
 }
 
@@ -73,10 +73,10 @@ fn only_unserved_shards_leave_a_preferred_region_whose_peers_all_hand_over() {
         let mut leader = Leader::in_two_regions(loads);
         leader.report_condition(0, Condition::HandingOver);
         leader.report_condition(1, Condition::HandingOver);
-        assert_eq!(leader.settle(), [3, 3, 0]);
+        assert_eq!(leader.run_until_idle(), [3, 3, 0]);
         assert!(leader.is_stuck(0) && leader.is_stuck(1));
         leader.kill(0);
-        assert_eq!(leader.settle(), [0, 3, 3]);
+        assert_eq!(leader.run_until_idle(), [0, 3, 3]);
     }
 }
 
@@ -88,7 +88,7 @@ fn drain_of_the_last_peer_in_the_preferred_region_leaves_the_region() {
         leader.report_condition(1, Condition::HandingOver);
         leader.run(DrainPeer { id: peer_id(1) });
         assert!(!leader.is_stuck(1));
-        assert_eq!(leader.settle(), [0, 0, 6]);
+        assert_eq!(leader.run_until_idle(), [0, 0, 6]);
     }
 }
 

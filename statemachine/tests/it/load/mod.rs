@@ -157,7 +157,7 @@ impl Leader {
     }
 
     /// Runs the shards loop until it is idle, and returns the number of shards that each peer owns.
-    fn settle(&mut self) -> Vec<u64> {
+    fn run_until_idle(&mut self) -> Vec<u64> {
         for _ in 0..1_000 {
             let round = self.round();
             if round.is_idle() {

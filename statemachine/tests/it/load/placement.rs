@@ -49,7 +49,7 @@ fn repair_does_not_refill_a_relieved_peer() {
         let mut leader = Leader::owning(&[10, 60, 60, 60]);
         leader.report(loads);
         leader.kill(3);
-        leader.settle()
+        leader.run_until_idle()
     };
     assert!(repaired(&[])[0] > 50, "by count, it receives most shards");
     assert_eq!(repaired(&[600; 4]), [30, 80, 80, 0]);
@@ -64,7 +64,7 @@ fn drain_passes_over_a_peer_that_has_just_become_hot() {
     }
     leader.report(&[300]);
     leader.run(DrainPeer { id: peer_id(4) });
-    assert_eq!(leader.settle(), [12, 16, 16, 16, 0]);
+    assert_eq!(leader.run_until_idle(), [12, 16, 16, 16, 0]);
 }
 
 #[test]
@@ -89,11 +89,11 @@ fn busy_peer_receives_only_unserved_shards_that_no_other_peer_can_take() {
         leader.next[0].condition = Condition::Busy;
         leader.report(loads);
         leader.kill(2);
-        assert_eq!(leader.settle(), [4, 8, 0]);
+        assert_eq!(leader.run_until_idle(), [4, 8, 0]);
         leader.run(DrainPeer { id: peer_id(1) });
-        assert_eq!(leader.settle(), [4, 8, 0]);
+        assert_eq!(leader.run_until_idle(), [4, 8, 0]);
         leader.kill(1);
-        assert_eq!(leader.settle(), [12, 0, 0]);
+        assert_eq!(leader.run_until_idle(), [12, 0, 0]);
     }
 }
 
@@ -103,7 +103,7 @@ fn repair_prefers_the_holder_of_a_copy_while_it_has_room() {
     leader.create("orders", &[20, 40, 40], |spec| spec.replicas = 1);
     leader.report(&[200, 405, 400]);
     leader.kill(0);
-    assert_eq!(leader.settle(), [0, 54, 46]);
+    assert_eq!(leader.run_until_idle(), [0, 54, 46]);
 }
 
 #[test]
@@ -118,7 +118,7 @@ fn repair_by_load_keeps_the_region_and_avoids_the_zones_of_copies() {
     });
     leader.report(&[60, 60, 60, 0, 0]);
     leader.kill(0);
-    assert_eq!(leader.settle(), [0, 9, 9, 0, 0]);
+    assert_eq!(leader.run_until_idle(), [0, 9, 9, 0, 0]);
 }
 
 #[test]
@@ -139,7 +139,7 @@ fn drain_by_load_ends_as_simulated() {
             expected[moved.shard as usize] = moved.to;
         }
         leader.run(DrainPeer { id: peer_id(0) });
-        leader.settle();
+        leader.run_until_idle();
         assert_eq!(leader.owners(), expected);
         assert!(leader.loads().recent.peers().iter().all(|peer| peer.percent() <= 110));
     }

@@ -15,7 +15,7 @@ fn peer_with_five_times_the_median_error_rate_or_latency_receives_no_shard() {
         let loads = leader.report_telemetry(name, &[5 * usual, usual, usual, usual]);
         assert_eq!(loads.recent.peers()[0].exclusion, Some(Exclusion::Unfit));
         leader.kill(3);
-        assert_eq!(leader.settle(), [10, 15, 15, 0]);
+        assert_eq!(leader.run_until_idle(), [10, 15, 15, 0]);
     }
 }
 
@@ -84,8 +84,8 @@ fn third_party_scorer_needs_a_valid_free_name_and_a_weight() {
         Err(RegisterError::InvalidName("a b".into()))
     );
     leader.scorers.register(Veto("veto")).unwrap();
-    let takers = |loads: Snapshots| loads.recent.peers().iter().map(PeerLoad::takes).collect::<Vec<_>>();
-    assert_eq!(takers(leader.report_telemetry("veto", &[1])), [true, true]);
+    let accepts_shards = |loads: Snapshots| loads.recent.peers().iter().map(PeerLoad::takes).collect::<Vec<_>>();
+    assert_eq!(accepts_shards(leader.report_telemetry("veto", &[1])), [true, true]);
     leader.set("rebalance.weight.veto", 100);
-    assert_eq!(takers(leader.loads()), [false, true]);
+    assert_eq!(accepts_shards(leader.loads()), [false, true]);
 }

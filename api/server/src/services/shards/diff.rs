@@ -119,10 +119,10 @@ impl ShardComparison {
                 .for_each(|peer| self.load(peer).replicas_after += 1);
         }
         let name = |owner: &Option<PeerId>| owner.as_ref().map(ToString::to_string).unwrap_or_default();
-        let keeps = |peer: &PeerId| {
+        let may_keep_shards = |peer: &PeerId| {
             after
                 .peer(peer)
-                .is_some_and(|peer| placement_status(peer) != PlacementStatus::Loses)
+                .is_some_and(|peer| placement_status(peer) != PlacementStatus::MustEvacuate)
         };
         for changed in simulate::diff(before, after, id) {
             let (old, new) = (changed.before.unwrap_or_default(), changed.after.unwrap_or_default());
@@ -136,7 +136,7 @@ impl ShardComparison {
                 owner_after: name(&new.0),
                 epoch_before: old.1,
                 epoch_after: new.1,
-                unavoidable: moved && !old.0.as_ref().is_some_and(keeps),
+                unavoidable: moved && !old.0.as_ref().is_some_and(may_keep_shards),
             });
         }
     }

@@ -76,7 +76,7 @@ pub async fn conclude(app: &mut App<'_>, plan: RebalancePlan, wait: Option<Durat
     match next_step(app, &plan) {
         Some(step) if is_table && (is_pending || wait.is_none()) => app.line(&step)?,
         // A wait may end with a problem document, which programs expect alone on standard error.
-        Some(step) if is_pending && wait.is_some() => app.tell(&step),
+        Some(step) if is_pending && wait.is_some() => app.note_if_terminal(&step),
         Some(step) if is_pending => app.streams.note(&step),
         Some(_) | None => {}
     }

@@ -1,4 +1,4 @@
-//! Two-person approvals on the built programs (M4): over every interface, and across a leader's death.
+//! Two-person approvals on the built programs: over every interface, and across a leader's death.
 //! `jepsen-style-tests/` (`operators`) tests hundreds of concurrent requests and decisions.
 
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Backup, restore, and recovery from a lost quorum (M5), with the runbooks' commands on the built programs.
+//! Backup, restore, and recovery from a lost quorum, with the runbooks' commands on the built programs.
 
 use std::{
     fs,

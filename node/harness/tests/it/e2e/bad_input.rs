@@ -282,7 +282,7 @@ fn bodies_over_the_limit_are_refused(mesh: &Mesh) {
     nothing_changed(mesh);
 }
 
-/// M2: a ULID contains its creation time. A key that is older than the retention is refused, not applied again.
+/// A ULID contains its creation time. A key that is older than the retention is refused, not applied again.
 fn idempotency_keys_expire(mesh: &Mesh) {
     let id = made(mesh);
     let ago = |seconds: u64| ulid::Ulid::from_datetime(SystemTime::now() - Duration::from_secs(seconds)).to_string();

@@ -1,4 +1,4 @@
-//! `mesh` as people and scripts use it (M9): the main commands, every exit code, stable output, and confirmation
+//! `mesh` as people and scripts use it: the main commands, every exit code, stable output, and confirmation
 //! prompts.
 
 use std::{
@@ -553,7 +553,7 @@ fn listing_a_long_history_without_a_match_ends() {
     assert_eq!(mesh.mesh(found).ok().unwrap().stdout.lines().count(), 1);
 }
 
-/// M3: `can-i` checks scopes and actions, and also reports the result as its exit code.
+/// `can-i` checks scopes and actions, and also reports the result as its exit code.
 fn can_i_reports_scopes_and_actions(mesh: &Mesh) {
     for (who, what, may) in [
         ("read", "peers.list", true),

@@ -1,4 +1,4 @@
-//! Cluster descriptors over REST, gRPC and the CLI: scopes, confirmations and refusals (M1, M2, M9).
+//! Cluster descriptors over REST, gRPC and the CLI: scopes, confirmations and refusals.
 
 use node_harness::{Mesh, Options};
 use serde_json::{Value, json};

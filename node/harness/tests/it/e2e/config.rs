@@ -1,4 +1,4 @@
-//! Settings over REST, gRPC and the command line: typed, ranged, with history and rollback (M1, M2, M9).
+//! Settings over REST, gRPC and the command line: typed, ranged, with history and rollback.
 
 use node_harness::{Mesh, Options};
 use serde_json::{Value, json};

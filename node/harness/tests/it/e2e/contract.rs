@@ -1,4 +1,4 @@
-//! Checks the published OpenAPI document against a running node (S8). A validator must accept the document.
+//! Checks the published OpenAPI document against a running node. A validator must accept the document.
 //! Schemathesis generates requests from it, and must find no server error and no undocumented response.
 
 use std::{fs, path::Path, time::Duration};

@@ -1,4 +1,4 @@
-//! A node that starts from an old copy of its data directory neither votes nor serves. A wiped node is rebuilt (X4).
+//! A node that starts from an old copy of its data directory neither votes nor serves. A wiped node is rebuilt.
 
 use std::{fs, path::Path};
 

@@ -1,4 +1,4 @@
-//! A day of operations in one run (M1, M2, M6, M11, S3, X1, X3). An operator cordons, drains, cancels a drain, edits
+//! A day of operations in one run. An operator cordons, drains, cancels a drain, edits
 //! metadata and settings, and rolls back, with the CLI and the SDK. Other clients write meanwhile. The leader is killed
 //! at each persisted step. Each acknowledged change must exist exactly once, and every watcher must see it.
 

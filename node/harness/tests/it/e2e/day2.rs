@@ -1,4 +1,4 @@
-//! Routine operations (M5): log levels, support bundles, certificate expiry warnings, and the service manager.
+//! Routine operations: log levels, support bundles, certificate expiry warnings, and the service manager.
 
 use std::{
     collections::BTreeMap,

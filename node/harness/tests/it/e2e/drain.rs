@@ -1,4 +1,4 @@
-//! Drains (M1, M11): through any node, across the leader's death at each persisted step, and undone.
+//! Drains: through any node, across the leader's death at each persisted step, and undone.
 
 use std::time::Duration;
 
@@ -67,7 +67,7 @@ fn the_cli_drains_through_any_node(mesh: &Mesh) {
     }
 }
 
-/// M11: both `CancelOperation` and `UndrainPeer` undo a running drain, and are audited.
+/// Both `CancelOperation` and `UndrainPeer` undo a running drain, and are audited.
 #[test]
 fn a_cancelled_drain_is_unwound() {
     let mesh = &start_with_slow_drains();
@@ -158,7 +158,7 @@ fn draining_twice_follows_the_same_operation(mesh: &Mesh) {
     each_step_once(mesh, operation);
 }
 
-/// X1: the leader dies at each persisted step of a drain. The next leader continues, and repeats no step.
+/// The leader dies at each persisted step of a drain. The next leader continues, and repeats no step.
 #[test]
 fn a_drain_outlives_its_leader_at_each_step() {
     let mut mesh = Mesh::start(drains_take(Duration::from_millis(1_500))).unwrap();

@@ -1,4 +1,4 @@
-//! Drains as a workflow (M5, M9, M11): deadlines, force, selectors, cancellation, and the leader's death at each
+//! Drains as a workflow: deadlines, force, selectors, cancellation, and the leader's death at each
 //! persisted step.
 
 use std::{
@@ -176,7 +176,7 @@ fn forced_drain_needs_admin_and_confirmation_and_skips_waiting() {
     assert_eq!(record.unwrap().reason, "now");
 }
 
-/// M11: a waiting client sees that the drains were cancelled, and the final state of each peer.
+/// A waiting client sees that the drains were cancelled, and the final state of each peer.
 fn a_waiter_sees_that_several_drains_were_cancelled(mesh: &Mesh) {
     let (selector, peers) = group(mesh, 3);
     let mut command = mesh.programs().command("mesh");
@@ -241,7 +241,7 @@ fn finished_or_running(mesh: &Mesh, id: &str) -> Operation {
     wait(client(mesh, "read").get_operation(request)).unwrap().message
 }
 
-/// M9: a dry run shows every check with its measured value, even if it is refused. REST returns the preview in the
+/// A dry run shows every check with its measured value, even if it is refused. REST returns the preview in the
 /// document, and gRPC alongside the response.
 fn every_check_is_shown_over_every_wire(mesh: &Mesh) {
     let (selector, peers) = group(mesh, 2);
@@ -318,7 +318,7 @@ fn every_check_is_shown_over_every_wire(mesh: &Mesh) {
     assert!(peers.iter().all(|id| peer(mesh, id).status() == Status::Active));
 }
 
-/// M9: each peer command also applies to all peers that a selector matches.
+/// Each peer command also applies to all peers that a selector matches.
 fn selectors_work_on_several(mesh: &Mesh) {
     let (selector, peers) = group(mesh, 3);
     let run = |verb: &str| {
@@ -350,7 +350,7 @@ fn selectors_work_on_several(mesh: &Mesh) {
     assert_eq!(mesh.mesh(["peers", "cordon", "-l", &selector, &peers[0]]).code, Some(2));
 }
 
-/// X1, M11: the leader dies at each persisted step of a multi-peer drain and of its first child drain. The next leader
+/// The leader dies at each persisted step of a multi-peer drain and of its first child drain. The next leader
 /// repeats no step, and keeps the concurrency limit.
 #[test]
 fn several_drains_outlive_their_leader_at_each_step() {

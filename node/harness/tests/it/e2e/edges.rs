@@ -1,4 +1,4 @@
-//! Edge cases of membership, recovery and backups (X2, M5). Voters die during changes, lost nodes return, and backups
+//! Edge cases of membership, recovery and backups. Voters die during changes, lost nodes return, and backups
 //! lack a quorum, break off or fill the disk.
 
 use std::{

@@ -1,4 +1,4 @@
-//! Shards on live peers (S10, S11, M11). `meshkit-fleet` simulates the peers over real connections, and continuously
+//! Shards on live peers. `meshkit-fleet` simulates the peers over real connections, and continuously
 //! checks which peer serves which shard. Two peers must never serve one shard, whatever fails.
 
 use std::{
@@ -390,7 +390,7 @@ fn load_follows_shards_through_a_hand_over_and_the_returned_peer_is_filled() {
     fleet.ends_well();
 }
 
-/// S3: no peer or fencing token of a deleted namespace is valid in a new namespace of the same name.
+/// No peer or fencing token of a deleted namespace is valid in a new namespace of the same name.
 #[test]
 fn recreated_namespace_has_no_shard_with_two_servers() {
     let mesh = Mesh::start(Options::default()).unwrap();

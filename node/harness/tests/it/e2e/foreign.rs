@@ -1,4 +1,4 @@
-//! Generic gRPC clients: reflection (M2), health checks, probes, and the limits on anonymous clients (X1).
+//! Generic gRPC clients: reflection, health checks, probes, and the limits on anonymous clients.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},

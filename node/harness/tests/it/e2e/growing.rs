@@ -1,4 +1,4 @@
-//! Grows and shrinks a cluster, and replaces every node, under write load and by the runbooks (X2).
+//! Grows and shrinks a cluster, and replaces every node, under write load and by the runbooks.
 
 use std::{
     fs,

@@ -1,5 +1,5 @@
 //! Runs every example of `docs/api/` with third-party clients against the built programs, and compares the output with
-//! the guide (S8).
+//! the guide.
 //!
 //! `./check` runs `scripts/clients.sh`, which installs the clients.
 

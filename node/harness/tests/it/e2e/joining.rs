@@ -1,4 +1,4 @@
-//! Invalid join tokens, learners that cannot be promoted, and voters that cannot be removed (X2).
+//! Invalid join tokens, learners that cannot be promoted, and voters that cannot be removed.
 
 use std::{
     fs,

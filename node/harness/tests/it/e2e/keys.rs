@@ -1,4 +1,4 @@
-//! Token keys from a JWKS file that is replaced while the node runs (M3), and the per-principal rate limit.
+//! Token keys from a JWKS file that is replaced while the node runs, and the per-principal rate limit.
 
 use std::{fs, path::Path};
 

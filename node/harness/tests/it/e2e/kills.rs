@@ -1,4 +1,4 @@
-//! `kill -9` under write load (X1, X4), of each node in turn and of all at once. Every acknowledged write must exist
+//! `kill -9` under write load, of each node in turn and of all at once. Every acknowledged write must exist
 //! exactly once.
 
 use std::{
@@ -200,7 +200,7 @@ fn nothing_acknowledged_is_lost_by_kills() {
     mesh.stop().unwrap();
 }
 
-/// X4: once a new mesh reports that it is ready, every node can vote. It can lose any one node at once, including the
+/// Once a new mesh reports that it is ready, every node can vote. It can lose any one node at once, including the
 /// first.
 #[test]
 fn a_new_mesh_that_is_ready_outlives_any_one_node() {

@@ -1,4 +1,4 @@
-//! An operator's session with shards (S1, S5, S6, S8): create, list, drain and cancel, simulate, and drain a zone.
+//! An operator's session with shards: create, list, drain and cancel, simulate, and drain a zone.
 //! Clients watch, and the leader is killed meanwhile. The final map must equal the simulated one.
 
 use std::{collections::BTreeMap, time::Duration};

@@ -1,4 +1,4 @@
-//! Membership (X1, X6): access to the Raft port, leadership transfer, and permanent removal of a node.
+//! Membership: access to the Raft port, leadership transfer, and permanent removal of a node.
 
 use std::time::Duration;
 
@@ -221,7 +221,7 @@ fn strangers_are_shut_out(mesh: &Mesh) {
     assert_eq!(agreed(mesh), before, "nothing changed");
 }
 
-/// M1: transfers leadership over REST through a follower, and over gRPC. An unknown target is refused.
+/// Transfers leadership over REST through a follower, and over gRPC. An unknown target is refused.
 fn leadership_is_handed_over(mesh: &Mesh) {
     for wire in [Wire::H1, Wire::Grpc] {
         let to = follower(mesh);

@@ -1,4 +1,4 @@
-//! Metrics (M7, S9): a node exports exactly the metrics in `docs/metrics.md`, in a valid format.
+//! Metrics: a node exports exactly the metrics in `docs/metrics.md`, in a valid format.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,7 +1,7 @@
 //! End-to-end tests: the built `meshkit-node` and `mesh`, over real sockets, with real kills.
 //!
-//! Each module names the requirements that it tests, such as M2. Tests that do not disturb each other share one mesh
-//! per module ([`shared`]). Tests that kill nodes start their own.
+//! Tests that do not disturb each other share one mesh per module ([`shared`]).
+//! Tests that kill nodes start their own.
 
 mod approvals;
 mod backup;

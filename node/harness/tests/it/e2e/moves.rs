@@ -1,4 +1,4 @@
-//! Live peers (S1, S11) send heartbeats, serve under leases and hand shards over. Meanwhile peers leave, die and fall
+//! Live peers send heartbeats, serve under leases and hand shards over. Meanwhile peers leave, die and fall
 //! silent together, and leaders are killed. Two peers must never serve one shard.
 
 use std::{
@@ -674,7 +674,7 @@ fn live_peers_serve_and_hand_over() {
     mesh.stop().unwrap();
 }
 
-/// X1: the leader dies at each step of a move, and during a drain. Each move completes or is cancelled.
+/// The leader dies at each step of a move, and during a drain. Each move completes or is cancelled.
 #[test]
 fn moves_outlive_their_leader_at_each_step() {
     let mut mesh = Mesh::start(drains_take(Duration::from_millis(200))).unwrap();

@@ -1,4 +1,4 @@
-//! Many operators change one record (M2, M12). One wins each version, and the others get the current ETag.
+//! Many operators change one record. One wins each version, and the others get the current ETag.
 //! `jepsen-style-tests/` (`operators`) tests that no change is lost.
 
 use std::{sync::Barrier, thread};

@@ -1,4 +1,4 @@
-//! A node with watchers is partitioned for longer than the other nodes' logs reach back (S3, X3). Its watchers wait.
+//! A node with watchers is partitioned for longer than the other nodes' logs reach back. Its watchers wait.
 //! New watches get `future` if they bring a newer token, and `unavailable` if they bring none. After the partition
 //! heals, the node installs a snapshot. Each watcher then gets exactly the missed changes, or `compacted`.
 

@@ -1,5 +1,5 @@
-//! The cluster rebuilds a wiped node while it serves (X4): from the log, or by snapshot if the log is purged. The node
-//! is then a full member again. Also tests the permissions of the data directory (M6).
+//! The cluster rebuilds a wiped node while it serves: from the log, or by snapshot if the log is purged. The node
+//! is then a full member again. Also tests the permissions of the data directory.
 
 use std::{
     fs,

@@ -1,4 +1,4 @@
-//! Rotates certificates and keys under load with the runbook's commands (S4). Clients with valid credentials are
+//! Rotates certificates and keys under load with the runbook's commands. Clients with valid credentials are
 //! unaffected. Withdrawn credentials are refused, also on open connections.
 
 use std::{

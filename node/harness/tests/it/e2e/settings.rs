@@ -1,4 +1,4 @@
-//! SIGHUP reloads the configuration. Changes apply to the next request, also on open connections (X1).
+//! SIGHUP reloads the configuration. Changes apply to the next request, also on open connections.
 
 use std::{fs, path::Path};
 

@@ -1,4 +1,4 @@
-//! The shard API over every wire (S1 to S5, S9 to S11). Covers scopes, sorted lists, consistent pages, as-of reads,
+//! The shard API over every wire. Covers scopes, sorted lists, consistent pages, as-of reads,
 //! history, diffs, simulations, keys, moves and refusals.
 
 use std::collections::BTreeMap;
@@ -352,7 +352,7 @@ fn differences_and_simulations_change_nothing(mesh: &Mesh) {
     assert_eq!(items(&after)[1..], items(&before)[1..]);
 }
 
-/// S4: simulates a weight, sets it, and reshapes the namespace. Each shard must end where the simulation put it.
+/// Simulates a weight, sets it, and reshapes the namespace. Each shard must end where the simulation put it.
 fn heavier_peer_gets_the_simulated_shards(mesh: &Mesh) {
     for wire in WIRES {
         let placed = Placed::on(mesh, 60);

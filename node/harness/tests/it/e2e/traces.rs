@@ -1,4 +1,4 @@
-//! Traces (M7): a collector receives one trace per command. It spans the CLI, the contacted node, the leader, and the
+//! Traces: a collector receives one trace per command. It spans the CLI, the contacted node, the leader, and the
 //! apply of the entry.
 
 use std::{

@@ -1,5 +1,5 @@
-//! The audit trail outside the mesh (M6, M13): files on each node, self-verifying exports, and `audit tail`. Also
-//! browser sessions on the built programs (S9).
+//! The audit trail outside the mesh: files on each node, self-verifying exports, and `audit tail`. Also
+//! browser sessions on the built programs.
 
 use std::{
     collections::BTreeSet,

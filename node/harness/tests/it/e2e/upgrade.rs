@@ -1,4 +1,4 @@
-//! Rolling upgrades from the latest release, with the runbook's commands (M5, X5). Released and current nodes run
+//! Rolling upgrades from the latest release, with the runbook's commands. Released and current nodes run
 //! together under load, with equal digests. Each `mesh` drives the other version's nodes. A downgrade works until `mesh
 //! upgrade finalize`, and is refused afterwards.
 

@@ -1,4 +1,4 @@
-//! Every RPC in every form: REST over HTTP/1.1 and HTTP/2, gRPC, at the leader and at followers (M1, M2, M3, M6, X1).
+//! Every RPC in every form: REST over HTTP/1.1 and HTTP/2, gRPC, at the leader and at followers.
 
 use std::{
     collections::BTreeSet,
@@ -32,7 +32,7 @@ mod rows;
 mod shards;
 mod world;
 
-/// Runs every verb over REST and gRPC, on HTTP/2 and HTTP/3 (M1, M2, M3, M5, M6, M7). The cases are success, each
+/// Runs every verb over REST and gRPC, on HTTP/2 and HTTP/3. The cases are success, each
 /// missing scope, stale ETag, replayed key, failed precondition and dry run. Checks the audit record of each. HTTP/3
 /// calls have no TCP route, and must be counted as HTTP/3.
 #[test]
@@ -213,7 +213,7 @@ fn follow(caller: &Caller, id: &str) -> Reply {
     panic!("operation {id} does not end");
 }
 
-/// M1: runs each verb at the leader, over all wires in parallel.
+/// Runs each verb at the leader, over all wires in parallel.
 fn every_verb_at_the_leader(mesh: &Mesh) {
     let leader = leader(mesh);
     thread::scope(|scope| {
@@ -223,7 +223,7 @@ fn every_verb_at_the_leader(mesh: &Mesh) {
     });
 }
 
-/// X1: runs each verb at a follower, which forwards the requests to the leader.
+/// Runs each verb at a follower, which forwards the requests to the leader.
 fn every_verb_forwarded_by_a_follower(mesh: &Mesh) {
     let follower = follower(mesh);
     thread::scope(|scope| {
@@ -234,7 +234,7 @@ fn every_verb_forwarded_by_a_follower(mesh: &Mesh) {
     });
 }
 
-/// X1: without forwarding, a follower names the leader and changes nothing.
+/// Without forwarding, a follower names the leader and changes nothing.
 fn followers_name_the_leader_and_change_nothing(mesh: &Mesh) {
     let (leader, follower) = (leader(mesh), follower(mesh));
     let api = mesh.node(leader).unwrap().api.clone();
@@ -270,7 +270,7 @@ fn followers_name_the_leader_and_change_nothing(mesh: &Mesh) {
     assert_eq!(redirect.header("location"), format!("{api}{path}"));
 }
 
-/// X1: SDK and CLI may be pointed at any node.
+/// SDK and CLI may be pointed at any node.
 fn clients_follow_the_leader(mesh: &Mesh) {
     for node in mesh.ids() {
         let id = unique("followed");
@@ -309,7 +309,7 @@ fn clients_follow_the_leader(mesh: &Mesh) {
     assert_eq!(error.leader(), Some(mesh.node(leader(mesh)).unwrap().api.as_str()));
 }
 
-/// X1: followers serve reads, including linearizable ones. A write that the leader acknowledged is visible at once.
+/// Followers serve reads, including linearizable ones. A write that the leader acknowledged is visible at once.
 fn every_read_on_every_node(mesh: &Mesh) {
     let id = unique("read");
     let made = admin(mesh).call("RegisterPeer", registration(&id)).ok();
@@ -417,7 +417,7 @@ fn request_for(rpc: &str, peer: &str) -> Value {
     }
 }
 
-/// M9: a dry run uses the same code as the commit. A commit at the previewed revision produces the same record.
+/// A dry run uses the same code as the commit. A commit at the previewed revision produces the same record.
 #[test]
 fn a_dry_run_shows_what_the_commit_does() {
     let mesh = &start_with_slow_drains();
@@ -511,7 +511,7 @@ fn a_dry_run_is_refused_as_the_commit_is(mesh: &Mesh) {
     admin(mesh).call("GetPeer", json!({ "id": id })).refused("not_found");
 }
 
-/// M2: a stale ETag is a conflict that names the current one, whether it is sent in a header or the body. `*` matches
+/// A stale ETag is a conflict that names the current one, whether it is sent in a header or the body. `*` matches
 /// any record.
 fn a_stale_etag_names_the_current_one(mesh: &Mesh) {
     for wire in Wire::ALL {
@@ -562,7 +562,7 @@ fn a_stale_etag_names_the_current_one(mesh: &Mesh) {
     }
 }
 
-/// M2: a retry gets the first attempt's response, on any node and over any wire. A different request under the same key
+/// A retry gets the first attempt's response, on any node and over any wire. A different request under the same key
 /// is refused.
 fn retry_gets_the_first_response(mesh: &Mesh) {
     let key = unique("key");
@@ -866,7 +866,7 @@ fn health_metrics_and_contract_are_served(mesh: &Mesh) {
     assert_eq!(put.header("allow"), "GET, HEAD, POST");
 }
 
-/// M6: an audit record has the reason, and the record before and after the change.
+/// An audit record has the reason, and the record before and after the change.
 fn audit_record_has_reason_and_changes(mesh: &Mesh) {
     let id = unique("trail");
     let target = format!("peer/{id}");

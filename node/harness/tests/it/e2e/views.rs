@@ -1,4 +1,4 @@
-//! Checks a watcher's events against the history (X3): no gap, duplicate, reordering or torn revision, across all its
+//! Checks a watcher's events against the history: no gap, duplicate, reordering or torn revision, across all its
 //! streams. The watcher's final state must equal the lists.
 //!
 //! [`History::finds_plants`] tests the checker. It plants bugs in a watcher's events, and each must be found.

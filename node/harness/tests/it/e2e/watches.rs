@@ -1,4 +1,4 @@
-//! Watches on built nodes, over REST and gRPC (S3, S9, X3, X4). Through node failures, each watcher sees the history
+//! Watches on built nodes, over REST and gRPC. Through node failures, each watcher sees the history
 //! without a gap, duplicate, reordering or torn revision.
 
 use std::time::Duration;
@@ -111,7 +111,7 @@ fn watchers_have_no_gap_after_their_node_installs_a_snapshot() {
     mesh.stop().unwrap();
 }
 
-/// X4: measures the latency from a commit at one node to a watcher at another, on an idle mesh.
+/// Measures the latency from a commit at one node to a watcher at another, on an idle mesh.
 #[test]
 fn changes_reach_watchers_of_other_nodes_at_once() {
     let mesh = Mesh::start(Options::default()).unwrap();

@@ -1,4 +1,4 @@
-//! `mesh watch` and the `--watch` flag of lists (S3, S7, M9). The output equals the history even if the watched node
+//! `mesh watch` and the `--watch` flag of lists. The output equals the history even if the watched node
 //! dies. An interrupted watch resumes from its token.
 
 use std::{

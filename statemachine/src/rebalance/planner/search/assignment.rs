@@ -133,10 +133,10 @@ impl<'a> Assignment<'a> {
             && (load <= to.room() || to.fullness_at(to.load + load) < pool.start_peak)
     }
 
-    /// Returns the gain that a move needs.
+    /// Returns the minimum gain for a move on this route: the policy's threshold, with two caps, and at least 1.
     ///
-    /// The cap at half the source's mean shard lets a peer with many small shards give some.
-    /// A move that settles the due peer is always worth it.
+    /// The first cap is half the source's mean load per shard. It lets a peer with only small shards move some.
+    /// The second cap is the distance of `route.due` from its band, so a gain that closes this distance is enough.
     pub fn gain_min(&self, route: Route) -> u64 {
         let from = &self.bins[route.from];
         let by_policy = ratio(from.share.max(from.load), self.problem.gain_permille, 1_000);

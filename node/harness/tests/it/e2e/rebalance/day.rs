@@ -28,7 +28,7 @@ fn operators_day_ends_in_the_state_that_was_shown() {
     service.heat(&mesh, "edge-2");
     drain_a_target(&mesh, &service);
 
-    service.settle(&mesh);
+    service.wait_for_load_reports(&mesh);
     agreed(&mesh);
     verify_audit(&mesh);
     mesh.stop().unwrap();
@@ -62,7 +62,7 @@ fn cancel_halfway(mesh: &Mesh, service: &Service) {
     );
     assert!(ended["reason"] == "hot" && ended["ticket"] == "OPS-1", "{ended}");
     refused(mesh, "admin", "approve", &plan, "plan_transition");
-    service.settle(mesh);
+    service.wait_for_load_reports(mesh);
     assert_eq!(owners(mesh), after(&start, &ended, "DONE"));
 }
 

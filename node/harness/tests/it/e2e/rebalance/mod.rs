@@ -1,4 +1,4 @@
-//! The rebalancer as operators use it (R2 to R9): built programs, and SDK peers that report load.
+//! The rebalancer as operators use it: built programs, and SDK peers that report load.
 
 mod day;
 mod runbooks;

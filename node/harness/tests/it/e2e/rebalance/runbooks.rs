@@ -1,4 +1,4 @@
-//! Types the rebalancer's runbooks against a mesh with a hot peer, and checks the demo policies (R8).
+//! Types the rebalancer's runbooks against a mesh with a hot peer, and checks the demo policies.
 
 use std::fs;
 

@@ -71,13 +71,13 @@ impl Service {
             peers.spawn_on(peer.run(std::future::pending()), runtime().handle());
         }
         let service = Self { shared, _peers: peers };
-        service.settle(mesh);
+        service.wait_for_load_reports(mesh);
         run(
             mesh,
             "admin",
             &format!("namespaces create orders --shards {SHARDS} --wait"),
         );
-        service.settle(mesh);
+        service.wait_for_load_reports(mesh);
         service
     }
 
@@ -87,7 +87,7 @@ impl Service {
             .into_values()
             .map(|(owner, _)| if owner == peer { 300 } else { 100 });
         *self.shared.loads.lock().unwrap() = loads.collect();
-        self.settle(mesh);
+        self.wait_for_load_reports(mesh);
     }
 
     /// Lets only so many more moves finish.
@@ -108,7 +108,7 @@ impl Service {
     }
 
     /// Waits until every peer is alive and has reported the load of the shards that it owns. Fails if a shard ever had two servers.
-    pub fn settle(&self, mesh: &Mesh) {
+    pub fn wait_for_load_reports(&self, mesh: &Mesh) {
         let sdk = client(mesh, "read");
         wait_until(SOON, "current load reports of all peers", || {
             let owners = owners(mesh);

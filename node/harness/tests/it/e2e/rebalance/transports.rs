@@ -22,7 +22,7 @@ fn plan_verbs_work_on_every_transport_and_need_their_scope() {
     service.heat(&mesh, "edge-1");
     for wire in Wire::ALL {
         plan_and_roll_back(&mesh, &service, wire);
-        service.settle(&mesh);
+        service.wait_for_load_reports(&mesh);
     }
     mesh.stop().unwrap();
 }

@@ -1,4 +1,4 @@
-//! Replication and failover between regions, on the built programs (F1 to F9).
+//! Replication and failover between regions, on the built programs.
 
 mod drill;
 mod fleet;

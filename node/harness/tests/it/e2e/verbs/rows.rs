@@ -628,7 +628,9 @@ fn sessions() -> Vec<Row> {
     ]
 }
 
-/// Revokes a new subject, and returns a request that names it. Past times spare the wait for the next second.
+/// Revokes a new subject, and returns a request that names it.
+///
+/// `notBefore` is in the past, because the server delays its response until that time.
 fn revoked(world: &World<'_>) -> Ask {
     let subject = unique("revoked");
     let request = json!({ "subject": subject, "notBefore": "2001-01-01T00:00:00Z" });
