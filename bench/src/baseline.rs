@@ -129,7 +129,7 @@ mod tests {
 
     #[test]
     fn noise_and_improvements_pass() {
-        for (cpu, rate) in [(0.5, 2.0), (0.59, 1.61), (0.1, 9.0)] {
+        for (cpu, rate) in [(0.5, 2.0), (0.59, 1.41), (0.1, 9.0)] {
             assert!(baseline().check(&figures(cpu, rate)).passed(), "{cpu}, {rate}");
         }
     }
@@ -138,7 +138,7 @@ mod tests {
     fn planted_regression_fails_in_either_direction() {
         for (cpu, rate, row) in [
             (0.61, 2.0, "| cpu | 0.61 | ≤ 0.60 (recorded 0.50, +20 %) | MISSED |"),
-            (0.5, 1.59, "| rate | 1.59 | ≥ 1.60 (recorded 2.00, -20 %) | MISSED |"),
+            (0.5, 1.39, "| rate | 1.39 | ≥ 1.40 (recorded 2.00, -30 %) | MISSED |"),
         ] {
             let report = baseline().check(&figures(cpu, rate));
             assert!(!report.passed());

@@ -26,8 +26,9 @@ impl Metric {
     /// Returns the share by which a ratio may be worse than the recorded one.
     pub fn tolerance(self) -> f64 {
         match self {
-            Self::Cpu | Self::Rate | Self::Latency => 0.2,
-            Self::Process => 0.3,
+            Self::Cpu | Self::Latency => 0.2,
+            // These include the clients' share of the cores, which varies by a quarter between runs.
+            Self::Rate | Self::Process => 0.3,
             // Both sides draw their election timeouts at random.
             Self::Failover => 0.5,
         }
